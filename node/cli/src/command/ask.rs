@@ -7,7 +7,7 @@ use dunlin_core::query::ask::Change;
 use serde_json::Value;
 
 use super::listing::{after, list, number, rows, text};
-use super::{Done, deploy};
+use super::{Done, project};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
@@ -18,7 +18,7 @@ use crate::render::{self, bytes};
 const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> Done {
-    let (stack, project) = deploy::read(args.file.as_deref(), args.stack.as_ref(), &args.profile)?;
+    let (stack, project) = project::read(args.file.as_deref(), args.stack.as_ref(), &args.profile)?;
     for warning in &project.warnings {
         eprintln!("warning: {warning}");
     }

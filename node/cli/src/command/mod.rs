@@ -2,9 +2,10 @@
 
 mod agent;
 mod ask;
+mod awaited;
 mod completions;
 mod conflicts;
-pub(crate) mod deploy;
+mod deploy;
 mod dns;
 mod doctor;
 mod events;
@@ -17,6 +18,7 @@ mod logs;
 mod node;
 mod order;
 mod output;
+pub(crate) mod project;
 mod restart;
 mod rollout;
 mod run;

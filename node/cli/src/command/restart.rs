@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use dunlin_agent::api::types::{RestartBody, Restarted};
 
-use super::deploy::Awaited;
+use super::awaited::Awaited;
 use super::{Done, write};
 use crate::args::Restart;
 use crate::client::Client;

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::listing::text;
 use super::output::{follow_from, has_ended, newest, path, patiently};
-use super::{Done, deploy, write};
+use super::{Done, project, write};
 use crate::args::Run;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -118,7 +118,7 @@ fn specification(args: &Run, name: &str, variable: &dyn Fn(&str) -> Option<Strin
     }
     set("x-dunlin", Some(json!({"job": job, "priority": args.priority.unwrap_or(0)})));
     let file = json!({"services": {name: service}}).to_string();
-    let project = deploy::parse("(typed)", &file, &|_| None)?;
+    let project = project::parse("(typed)", &file, &|_| None)?;
     let read = project.services.into_values().next().ok_or_else(|| Failure::failed("nothing was read"))?;
     Ok(read)
 }

@@ -329,7 +329,7 @@ mod tests {
     /// A service of a Compose file, as a flock has it.
     fn service(stack: &str, more: &str) -> FlockService {
         let text = format!("services: {{web: {{image: x, {more}}}}}");
-        let project = super::super::deploy::parse("c", &text, &|_| None).expect("it can be read");
+        let project = super::super::project::parse("c", &text, &|_| None).expect("it can be read");
         let (name, service) = project.services.into_iter().next().expect("one");
         let stack = StackName::new(stack).expect("a name");
         let (on, nodes, data) = (BTreeMap::new(), Vec::new(), BTreeSet::new());

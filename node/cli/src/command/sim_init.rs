@@ -11,7 +11,7 @@ use dunlin_gossip::model::{ConstraintOp, Service};
 use dunlin_sim::scenario::{quoted, service_text, zones_named};
 use serde::Serialize;
 
-use super::{Done, agent, deploy};
+use super::{Done, agent, project};
 use crate::args::SimInit;
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -105,20 +105,20 @@ pub(super) fn write(file: &Path, text: &str, force: bool) -> Result<(), Failure>
 /// else to a simulator.
 fn read(name: &str, text: &str) -> Result<(String, Project, BTreeMap<String, String>), Failure> {
     let asked = std::cell::RefCell::new(BTreeMap::new());
-    let variables = deploy::variables(Path::new(name))?;
-    let project = deploy::parse(name, text, &|key| {
+    let variables = project::variables(Path::new(name))?;
+    let project = project::parse(name, text, &|key| {
         let value = variables(key)?;
         asked.borrow_mut().insert(key.to_owned(), value.clone());
         Some(value)
     })?;
-    let stack = deploy::stack_name(None, &variables, Path::new(name), &project)?;
+    let stack = project::stack_name(None, &variables, Path::new(name), &project)?;
     let mut kept = asked.into_inner();
     // Its folder may say it, which the scenario does not know.
     kept.insert("COMPOSE_PROJECT_NAME".to_owned(), stack.clone());
     let whole = simulated(&project);
     let is_enough = |kept: &BTreeMap<String, String>| {
         let source = Source { file: name, text };
-        let again = dunlin_compose::parse(source, &|key| kept.get(key).cloned(), &deploy::named);
+        let again = dunlin_compose::parse(source, &|key| kept.get(key).cloned(), &project::named);
         again.is_ok_and(|project| simulated(&project) == whole)
     };
     // A password in the environment is nothing to a simulator, and must not come into its file. If it has to be set, anything does.

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::args::Demo;
-use crate::command::{Done, deploy};
+use crate::command::{Done, project};
 use crate::failure::Failure;
 use crate::render;
 use cluster::{Cluster, LOOK, wait};
@@ -168,7 +168,7 @@ fn failure(
 fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
     let binary = exe.display().to_string();
     let variables = |key: &str| (key == "DUNLIN").then(|| binary.clone());
-    let project = deploy::parse("examples/web.compose.yaml", COMPOSE, &variables)?;
+    let project = project::parse("examples/web.compose.yaml", COMPOSE, &variables)?;
     let body = DeployBody {
         stack: "shop".to_owned(),
         services: project.services,

@@ -1,0 +1,239 @@
+//! `--wait` of `deploy` and `restart`: polls the agent until every replica is ready and every job is complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
+
+use dunlin_compose::Project;
+use dunlin_gossip::model::{FailureAction, ServiceName};
+use serde_json::Value;
+
+use super::listing::{after, number, text};
+use super::output::patiently;
+use super::rollout;
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+
+/// Pause between two looks while waiting.
+const LOOK: Duration = Duration::from_millis(50);
+/// The longest such pause, however long a look takes.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// A deploy, or a new start, that is waited for.
+#[derive(Debug)]
+pub(super) struct Awaited {
+    stack: String,
+    /// Its services, each with the time for which failures count once it is ready: none where they never do.
+    services: BTreeMap<String, Duration>,
+}
+
+/// Something that is waited for.
+#[derive(Debug)]
+struct Open {
+    /// What, and how far it is.
+    text: String,
+    /// The command that says why.
+    see: &'static str,
+}
+
+impl Awaited {
+    pub(super) fn new(stack: &str, project: &Project) -> Self {
+        let monitor = |name: &ServiceName| {
+            let update = project.policies.get(name).map(|policy| policy.update);
+            let update = update.filter(|update| update.on_failure != FailureAction::Retry);
+            update.map_or(Duration::ZERO, |update| update.monitor)
+        };
+        let services = project.services.keys().map(|name| (format!("{stack}/{name}"), monitor(name))).collect();
+        Self { stack: stack.to_owned(), services }
+    }
+
+    /// The same of services that are there, each stack by itself.
+    ///
+    /// # Errors
+    /// The agent does not say for how long their failures count.
+    pub(super) fn restarted(client: &Client, hlc: u64, services: &[String]) -> Result<Vec<Self>, Failure> {
+        let rollouts = by_service(client, "rollouts", hlc)?;
+        let mut stacks: BTreeMap<&str, BTreeMap<String, Duration>> = BTreeMap::new();
+        for service in services {
+            let stack = service.split_once('/').map_or("", |(stack, _)| stack);
+            let monitor = rollouts.get(service).map_or(0, |row| number(row, "monitor_ms"));
+            stacks.entry(stack).or_default().insert(service.clone(), Duration::from_millis(monitor));
+        }
+        Ok(stacks.into_iter().map(|(stack, services)| Self { stack: stack.to_owned(), services }).collect())
+    }
+
+    /// Waits until every replica is ready at the new revision, no failure counts any more, and every job is complete.
+    ///
+    /// # Errors
+    /// Something has failed or went back, or time is up.
+    pub(super) fn wait(&self, client: &Client, hlc: u64, started: Instant, within: Duration) -> Result<(), Failure> {
+        let show = std::io::stderr().is_terminal();
+        let (mut shown, mut ready_at) = (String::new(), None);
+        loop {
+            let looked = Instant::now();
+            let (open, monitor) = self.look(client, hlc)?;
+            // An agent of many services has more to do than to answer this.
+            let pause = (looked.elapsed() * 4).clamp(LOOK, LONGEST_PAUSE);
+            ready_at = if open.is_empty() { ready_at.or_else(|| Some(Instant::now())) } else { None };
+            if ready_at.is_some_and(|at| at.elapsed() >= monitor) {
+                eprintln!("all ready or complete after {:.2} s", started.elapsed().as_secs_f64());
+                return Ok(());
+            }
+            let texts: Vec<&str> = open.iter().map(|open| open.text.as_str()).collect();
+            let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
+            // How long failures count is known before, and comes on top.
+            if !open.is_empty() && started.elapsed() > within {
+                let what = format!("not ready in time: {line}");
+                return Err(Failure::new(Kind::TimedOut, what, self.whom_to_ask(&open)));
+            }
+            if show && line != shown {
+                eprintln!("waiting for {line}");
+                shown = line;
+            }
+            std::thread::sleep(pause);
+        }
+    }
+
+    /// What is waited for, and for how long failures count once that is nothing.
+    ///
+    /// # Errors
+    /// Something has failed, went back, or will not go on by itself.
+    fn look(&self, client: &Client, hlc: u64) -> Result<(Vec<Open>, Duration), Failure> {
+        // Before all else: until its end the revisions before may be in force.
+        if let Some(text) = wave(client, &self.stack)? {
+            return Ok((vec![Open { text, see: "ps" }], Duration::ZERO));
+        }
+        let (services, rollouts) = (by_service(client, "services", hlc)?, by_service(client, "rollouts", hlc)?);
+        let (mut open, mut longest) = (Vec::new(), Duration::ZERO);
+        for (service, monitor) in &self.services {
+            let Some((row, rollout)) = services.get(service).zip(rollouts.get(service)) else {
+                open.push(Open { text: format!("{service} not seen yet"), see: "ps" });
+                continue;
+            };
+            open.extend(still_open(row, rollout)?);
+            // Also where the deploy changes nothing: no row says since when it has been ready.
+            longest = longest.max(*monitor);
+        }
+        Ok((open, longest))
+    }
+
+    /// The commands that say why something is still open.
+    fn whom_to_ask(&self, open: &[Open]) -> String {
+        let commands: BTreeSet<&str> = open.iter().map(|open| open.see).collect();
+        let commands = commands.into_iter().map(|command| format!("dunlin {command} {} says why", self.stack));
+        commands.collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// The rows of a listing by their services, from a node that holds this write.
+fn by_service(client: &Client, listing: &str, hlc: u64) -> Result<BTreeMap<String, Value>, Failure> {
+    let rows: Vec<Value> = patiently(client, &after(listing, Some(hlc)))?;
+    Ok(rows.into_iter().map(|row| (text(&row, "service"), row)).collect())
+}
+
+/// What is waited for of a service, by its row and that of its rollout; none if there is nothing left.
+///
+/// # Errors
+/// It has failed, or went back to what it was.
+fn still_open(row: &Value, rollout: &Value) -> Result<Option<Open>, Failure> {
+    match text(row, "kind").as_str() {
+        // Its runs come by themselves.
+        "cron" => Ok(None),
+        "job" | "global-job" => unfinished(row),
+        _ => unready(rollout),
+    }
+}
+
+/// What is waited for of a job.
+fn unfinished(row: &Value) -> Result<Option<Open>, Failure> {
+    let (service, state) = (text(row, "service"), text(row, "state"));
+    let [wanted, done, failed] = ["replicas_wanted", "succeeded", "failed"].map(|key| number(row, key));
+    if state == "failed" {
+        let what = format!("{service} has failed: {failed} of {wanted} for good, {done} finished");
+        let remedy = format!("dunlin ps and dunlin logs {service} say why; the same deploy again tries it again");
+        return Err(Failure::new(Kind::Failed, what, remedy));
+    }
+    Ok((state != "complete").then(|| Open { text: format!("{service} {done}/{wanted} finished"), see: "ps" }))
+}
+
+/// What is waited for of a service that goes on running. Old replicas that are ready beside the new ones say nothing.
+fn unready(rollout: &Value) -> Result<Option<Open>, Failure> {
+    let (service, detail) = (text(rollout, "service"), text(rollout, "detail"));
+    if rollout::has_failed(rollout) {
+        let what = format!("{service} {}: {detail}", text(rollout, "state"));
+        return Err(Failure::new(Kind::Failed, what, format!("dunlin rollout status {service}")));
+    }
+    // A pause by hand holds up nothing that is done.
+    if number(rollout, "updated") >= number(rollout, "replicas") {
+        return Ok(None);
+    }
+    let text = rollout::line(rollout);
+    Ok(Some(match detail.as_str() {
+        "-" => Open { text, see: "ps" },
+        why => Open { text: format!("{text} ({why})"), see: "rollout status" },
+    }))
+}
+
+/// How the stack's first wave stands, or what is missing here of the deploy that it has come to.
+///
+/// # Errors
+/// It will not go on by itself.
+fn wave(client: &Client, stack: &str) -> Result<Option<String>, Failure> {
+    let rows: Vec<Value> = patiently(client, "stacks")?;
+    let Some(of_stack) = rows.iter().find(|row| row["stack"] == stack) else { return Ok(None) };
+    let wave = &of_stack["wave"];
+    if wave.is_null() {
+        // Another node has ended it, and wrote the deploy for all.
+        return Ok((of_stack["in_force"] == false).then(|| format!("the rest of stack {stack}")));
+    }
+    let how = text(wave, "text");
+    if wave["stays"] == true {
+        return Err(Failure::new(Kind::Failed, how, "deploy the corrected file, or this one at once with --activate"));
+    }
+    Ok(Some(how))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// What is waited for, and whom to ask why; or what has failed.
+    fn told(open: Result<Option<Open>, Failure>) -> Result<Option<(String, &'static str)>, String> {
+        open.map(|open| open.map(|open| (open.text, open.see))).map_err(|failure| failure.what().to_owned())
+    }
+
+    #[test]
+    fn a_job_is_waited_for_until_its_end() {
+        let open = |kind: &str, state: &str| {
+            let row = json!({
+                "service": "s/j", "kind": kind, "state": state,
+                "replicas_wanted": 3, "succeeded": 2, "failed": 1,
+            });
+            told(still_open(&row, &Value::Null))
+        };
+        assert_eq!(open("job", "running"), Ok(Some(("s/j 2/3 finished".to_owned(), "ps"))));
+        assert_eq!(open("global-job", "complete"), Ok(None));
+        assert!(open("job", "failed").is_err_and(|what| what.contains("1 of 3 for good")));
+        assert_eq!(open("cron", "running"), Ok(None));
+    }
+
+    #[test]
+    fn a_service_is_waited_for_until_its_rollout_is_over() {
+        let open = |state: &str, updated: u32, detail: &str| {
+            let rollout =
+                json!({"service": "s/w", "state": state, "updated": updated, "replicas": 2, "detail": detail});
+            told(still_open(&json!({"service": "s/w", "kind": "service", "ready": 2, "updated": 2}), &rollout))
+        };
+        // Two are ready and two are new, but only one is both.
+        assert_eq!(open("updating", 1, ""), Ok(Some(("s/w updating 1/2".to_owned(), "ps"))));
+        let waits = ("s/w canary 1/2 (promote it)".to_owned(), "rollout status");
+        assert_eq!(open("canary", 1, "promote it"), Ok(Some(waits)));
+        assert!(open("rolling-back", 1, "it failed").is_ok_and(|open| open.is_some()));
+        assert_eq!([open("done", 2, ""), open("paused", 2, "by hand")], [Ok(None), Ok(None)]);
+        for state in ["rolled-back", "failed"] {
+            assert!(open(state, 2, "code 1").is_err_and(|what| what.contains("code 1")), "{state}");
+        }
+    }
+}
