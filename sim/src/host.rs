@@ -295,7 +295,7 @@ impl Host {
                 certificate: Default::default(),
                 adopted: Vec::new(),
                 supply: self.supply.clone(),
-                flaps: Default::default(),
+                later: Default::default(),
             },
             wire: self.wire,
             timing: self.timing,

@@ -167,7 +167,7 @@ fn member(n: u32) -> [Record; 2] {
         certificate: Default::default(),
         adopted: Vec::new(),
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     };
     let entry = RosterEntry {
         node: node(n),

@@ -472,6 +472,15 @@ fn who_goes_first() {
 }
 
 #[test]
+fn host_ips_stand_behind_the_fields_of_the_first_format() {
+    let by_port = BTreeMap::from([("a".to_owned(), vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)])]);
+    let later = Later { host_ips: Behind(HostIps { by_port }), ..Later::default() };
+    golden(&Behind(later.clone()), "0304010304010161010000000000");
+    let starting = Tail(Starting { after: Vec::new(), anew: 5 });
+    golden(&Behind(Later { starting, ..later }), "0304010200050304010161010000000000");
+}
+
+#[test]
 fn how_names_answer_with_it() {
     golden(&Behind(named(5)), "030405");
     golden(&Behind(named(0)), "030400");
@@ -591,9 +600,19 @@ fn what_runs() {
         reason,
         count: 2,
         until: Wall(1_700_000_000_000),
+        holder: Tail(None),
     };
     golden(&refusal(RefusalReason::StartFailed("no".into())), "0473686f700377656200020100026e6f02fd0068e5cf8b010000");
     golden(&refusal(RefusalReason::PortTaken(80)), "0473686f7003776562000201045002fd0068e5cf8b010000");
+    let held = Refusal { holder: Tail(Some(PortHolder::OwnDns)), ..refusal(RefusalReason::PortTaken(80)) };
+    golden(&held, "0473686f7003776562000201045002fd0068e5cf8b010000020100");
+    let holders = vec![
+        PortHolder::PreviousContainer("a".into()),
+        PortHolder::Replica("b".into()),
+        PortHolder::Container("c".into()),
+        PortHolder::Process { name: "d".into(), pid: 7 },
+    ];
+    golden(&holders, "0401016102016203016304016407");
     let others =
         [RefusalReason::RestartsExhausted, RefusalReason::NeverReady, RefusalReason::NoRoom, RefusalReason::NoDriver];
     golden(&others.to_vec(), "0401020305");
@@ -614,15 +633,21 @@ fn who_belongs() {
         certificate: CertificateInfo { holds: 7, shows: 6, until: Wall(5) },
         adopted: vec![AllocId(9)],
         supply: Tail::default(),
-        flaps: Behind::default(),
+        later: Behind::default(),
     };
     let plain = "026e31010100000000000000000000000000000001fbe81c000a00000101047a6f6e650161fba00ffd0000000002000000020001056c696e757805616d64363405302e312e300706050109";
     golden(&header, plain);
-    let flaps = Behind(Flaps { count: 2, last: Wall(5) });
-    golden(&NodeHeader { flaps, ..header.clone() }, &format!("{plain}03040205"));
+    let later = Behind(HeaderLater { flaps: Flaps { count: 2, last: Wall(5) }, ..HeaderLater::default() });
+    golden(&NodeHeader { later: later.clone(), ..header.clone() }, &format!("{plain}03040205"));
+    let address = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
+    let addresses = Tail(HostAddresses { all: vec![address], closed: vec![address] });
+    let with_addresses = Behind(HeaderLater { addresses, ..HeaderLater::default() });
+    let listed = "03040000020100cb0071070100cb007107";
+    golden(&NodeHeader { later: with_addresses, ..header.clone() }, &format!("{plain}{listed}"));
+    assert_eq!(codec::decode::<Flaps>(&bytes(&listed[4..8])), Ok(Flaps::default()), "the first format reads this far");
     let came = Presence { came: Some(Epoch(7)), ..Presence::default() };
     let supply = Tail(Supply { presence: Tail(came), ..Supply::default() });
-    golden(&NodeHeader { supply, flaps, ..header }, &format!("{plain}0200000002010703040205"));
+    golden(&NodeHeader { supply, later, ..header }, &format!("{plain}0200000002010703040205"));
     let entry = RosterEntry {
         node: NODE,
         name: NodeName::new("n1").unwrap(),

@@ -437,7 +437,7 @@ fn core(
         certificate: membership.credentials.info(),
         adopted: Vec::new(),
         supply: Tail(settings.supply.clone()),
-        flaps: Default::default(),
+        later: Default::default(),
     };
     let config = NodeConfig {
         me,

@@ -224,7 +224,7 @@ pub(crate) mod tests {
             certificate: Default::default(),
             adopted: Vec::new(),
             supply: Default::default(),
-            flaps: Default::default(),
+            later: Default::default(),
         }
     }
 

@@ -34,7 +34,7 @@ pub(crate) fn header() -> NodeHeader {
         certificate: Default::default(),
         adopted: Vec::new(),
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     }
 }
 

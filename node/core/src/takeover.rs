@@ -443,7 +443,7 @@ impl Node {
         let adopted = core::mem::take(&mut self.config.header.adopted);
         let mut header = NodeHeader { adopted, ..header };
         header.supply.presence = self.config.header.supply.presence;
-        header.flaps = self.config.header.flaps;
+        header.later.0.flaps = self.config.header.later.0.flaps;
         if header == self.config.header {
             self.config.header = header;
             return;

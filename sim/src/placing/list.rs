@@ -88,7 +88,7 @@ fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, 
             certificate: Default::default(),
             adopted: Vec::new(),
             supply: Tail(supply),
-            flaps: Default::default(),
+            later: Default::default(),
         },
     })
 }

@@ -8,7 +8,7 @@ use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Behind, Held, PortSpec, Protocol, Relieved, ReplicaKey, Resources, RevisionId, Tail};
+use super::{Behind, Held, PortHolder, PortSpec, Protocol, Relieved, ReplicaKey, Resources, RevisionId, Tail};
 use crate::canary::{Bug, planted};
 use crate::hash::{hash64, mix};
 use crate::id::NodeId;
@@ -271,4 +271,7 @@ pub struct Refusal {
     pub count: u32,
     /// Until when (the refuser's wall clock; observers count the rest on their own monotonic clock).
     pub until: Wall,
+    /// Who holds the port, if the reason is a taken port and the driver found out.
+    #[serde(default)]
+    pub holder: Tail<Option<PortHolder>>,
 }

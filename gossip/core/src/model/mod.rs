@@ -9,6 +9,7 @@ mod cron;
 mod demand;
 mod device;
 mod job;
+mod listening;
 mod name;
 mod naming;
 mod node;
@@ -32,9 +33,10 @@ pub use device::{
     DeviceGroup, DeviceHold, DeviceRequest, Further, Held, MAX_DEVICES, Presence, Relieved, Supply, WHOLE, device_kind,
 };
 pub use job::{Finish, Job, ServiceKind};
+pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{Asker, NameError, NodeName, ReplicaKey, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::Naming;
-pub use node::{CertificateInfo, DriverKind, Flaps, NodeHeader, Platform};
+pub use node::{CertificateInfo, DriverKind, Flaps, HeaderLater, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
 pub use placing::{Affinity, Placing, Skew, Strategy, Tolerance};
 pub use resources::Resources;

@@ -6,7 +6,7 @@ use core::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllocId, Behind, NodeName, Resources, Supply, Tail};
+use super::{AllocId, Behind, HostAddresses, NodeName, Resources, Supply, Tail};
 use crate::few::Few;
 use crate::time::Wall;
 
@@ -75,7 +75,17 @@ pub struct NodeHeader {
     /// What its allocations may reserve besides.
     #[serde(default)]
     pub supply: Tail<Supply>,
-    /// For all to read alike: placement holds back where a node is lost again and again.
+    /// The fields behind the tails.
     #[serde(default)]
-    pub flaps: Behind<Flaps>,
+    pub later: Behind<HeaderLater>,
+}
+
+/// The fields of a header that stand behind its tails.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct HeaderLater {
+    /// For all to read alike: placement holds back where a node is lost again and again.
+    pub flaps: Flaps,
+    /// The addresses of the node's host.
+    #[serde(default)]
+    pub addresses: Tail<HostAddresses>,
 }

@@ -8,8 +8,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attached, Behind, ContainerOption, Cron, Demand, Job, Later, Naming, Placing, Resources, ServiceName, Starting,
-    Tail,
+    Attached, Behind, ContainerOption, Cron, Demand, HostIps, Job, Later, Naming, Placing, Resources, ServiceName,
+    Starting, Tail,
 };
 use crate::hlc::Hlc;
 use crate::time::Duration;
@@ -281,6 +281,12 @@ impl ServiceSpec {
     #[must_use]
     pub fn starting(&self) -> &Starting {
         &self.later.0.starting
+    }
+
+    /// The addresses of the host that its ports ask for.
+    #[must_use]
+    pub fn host_ips(&self) -> &HostIps {
+        &self.later.0.host_ips.0
     }
 
     /// Its labels.

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::naming::Naming;
-use super::tail::Tail;
-use super::{RevisionId, ServiceName};
+use super::tail::{Behind, Tail};
+use super::{HostIps, RevisionId, ServiceName};
 
 /// What came after the tails of a specification.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -16,6 +16,9 @@ pub struct Later {
     /// When its replicas begin.
     #[serde(default)]
     pub starting: Tail<Starting>,
+    /// The addresses of the host that its ports ask for. An earlier version publishes them at its node's address.
+    #[serde(default)]
+    pub host_ips: Behind<HostIps>,
 }
 
 /// When the replicas of a specification begin.

@@ -48,7 +48,7 @@ fn header(adopted: &[u64]) -> Vec<u8> {
         certificate: Default::default(),
         adopted: adopted.iter().map(|id| AllocId(*id)).collect(),
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     })
 }
 

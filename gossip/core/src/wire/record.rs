@@ -562,7 +562,7 @@ mod tests {
             certificate: Default::default(),
             adopted: alloc::vec![AllocId(7)],
             supply: Default::default(),
-            flaps: Default::default(),
+            later: Default::default(),
         };
         let stamp = Stamp::Sequence { generation: Generation(3), sequence: 4 };
         let record = Record::write(RecordId::header(NodeId([7; 16])), stamp, Hlc(5), Some(&codec::encode(&header)));

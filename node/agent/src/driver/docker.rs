@@ -4,18 +4,18 @@
 //! looked for every few seconds, and each call finds out for itself. What carries other labels than this cluster's and
 //! node's is never touched, whatever its name.
 
+mod bindings;
 mod pulls;
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::{
     ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, DeviceMapping, DeviceRequest, HostConfig,
-    PortBinding, PortMap,
 };
 use bollard::query_parameters::{
     InspectContainerOptions, KillContainerOptionsBuilder, ListContainersOptionsBuilder, LogsOptionsBuilder,
@@ -25,7 +25,7 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use bytes::Bytes;
 use dunlin_core::face::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, Image, Logging, Reach, StackName, Workload};
+use dunlin_gossip::model::{AllocId, Image, Logging, StackName, Workload};
 use futures_util::{Stream, StreamExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -220,18 +220,7 @@ impl Engine {
     }
 
     fn body(&self, spec: &StartSpec, image: &Image, run: String) -> ContainerCreateBody {
-        let mut bindings = PortMap::new();
-        for port in &spec.ports {
-            let key = format!("{}/{}", port.inner, port.protocol.as_str());
-            let (at, second) = match port.reach {
-                Reach::Node => (IpAddr::V4(Ipv4Addr::LOCALHOST), None),
-                Reach::Flock => (spec.address, spec.second_address),
-            };
-            let host_port = Some(port.outer.to_string());
-            let binding = |ip: IpAddr| PortBinding { host_ip: Some(ip.to_string()), host_port: host_port.clone() };
-            let at = [Some(at), second].into_iter().flatten().map(binding);
-            bindings.entry(key).or_default().get_or_insert_default().extend(at);
-        }
+        let bindings = bindings::port_map(spec);
         let labels = [
             ("cluster", self.cluster.to_string()),
             ("node", self.node.to_string()),
@@ -453,12 +442,9 @@ pub(super) fn unanswered(error: &Error) -> String {
 }
 
 fn refused(error: &Error, spec: &StartSpec) -> StartFailure {
-    let said = text(error);
-    let taken = said.contains("port is already allocated") || said.contains("address already in use");
-    let port = spec.ports.iter().find(|port| said.contains(&format!(":{}", port.outer)));
-    match port {
-        Some(port) if taken => StartFailure::PortTaken(port.outer),
-        _ => StartFailure::Other(volumes::without_options(unanswered(error), spec.workload.mounts())),
+    match bindings::taken_port(&text(error), spec) {
+        Some(port) => StartFailure::PortTaken(port),
+        None => StartFailure::Other(volumes::without_options(unanswered(error), spec.workload.mounts())),
     }
 }
 

@@ -105,7 +105,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         priority: dunlin.priority,
         prefer: dunlin.prefer,
         placing: Tail(placing),
-        later: Behind(Later { naming: dunlin.naming, starting: order.starting(member.name) }),
+        later: Behind(Later { naming: dunlin.naming, starting: order.starting(member.name), ..Later::default() }),
     };
     if !is_short(&spec, member, log) {
         return None;

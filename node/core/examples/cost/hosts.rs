@@ -40,7 +40,7 @@ pub(crate) fn host(n: u32, replicas: u32) -> Host {
         certificate: Default::default(),
         adopted: Vec::new(),
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     };
     let seed = hash64(&n.to_be_bytes());
     let id = NodeId(((u128::from(seed) << 64) | u128::from(mix(seed, 1))).to_be_bytes());

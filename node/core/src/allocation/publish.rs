@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::face::NoticeLevel;
-use dunlin_gossip::model::{AllocId, Phase, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot};
+use dunlin_gossip::model::{AllocId, Phase, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, Tail};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
@@ -101,7 +101,7 @@ impl Node {
         let view = RefusalView { revision, reason: reason.clone(), until: now + rest };
         self.view.set_refusal(self.me, &replica, Some(view));
         let until = wall.plus(rest);
-        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until };
+        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: Tail(None) };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
         rest
@@ -115,7 +115,7 @@ impl Node {
         let until = now + claim::REFUSAL_FIRST;
         self.view.set_refusal(self.me, &replica, Some(RefusalView { revision, reason: reason.clone(), until }));
         let until = wall.plus(claim::REFUSAL_FIRST);
-        let refusal = Refusal { replica: replica.clone(), revision, reason, count: 1, until };
+        let refusal = Refusal { replica: replica.clone(), revision, reason, count: 1, until, holder: Tail(None) };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
         self.stop(id, &alloc::format!("pre-empted by {by}"), now, out);

@@ -64,7 +64,7 @@ pub(super) fn header_of(n: u8) -> NodeHeader {
         certificate: Default::default(),
         adopted: vec![],
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     }
 }
 

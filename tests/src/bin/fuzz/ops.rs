@@ -64,7 +64,7 @@ fn header(adopted: &[u64], grown: bool) -> Vec<u8> {
             certificate: Default::default(),
             adopted: adopted.iter().map(|id| AllocId(*id)).collect(),
             supply: Default::default(),
-            flaps: Default::default(),
+            later: Default::default(),
         };
         codec::encode(&header)
     });

@@ -197,7 +197,7 @@ fn header(name: &str) -> NodeHeader {
         certificate: CertificateInfo::default(),
         adopted: Vec::new(),
         supply: Tail::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     }
 }
 

@@ -200,7 +200,7 @@ fn what_a_boot_says_first_outlasts_what_it_makes_void() {
         certificate: Default::default(),
         adopted: Vec::new(),
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     });
     let say = |world: &mut World, value: &[u8]| {
         world.act(2, |gossip, now, wall, out| {

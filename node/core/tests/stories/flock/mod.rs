@@ -113,7 +113,7 @@ pub(crate) fn header(n: usize) -> NodeHeader {
         certificate: Default::default(),
         adopted: Vec::new(),
         supply: Default::default(),
-        flaps: Default::default(),
+        later: Default::default(),
     }
 }
 
