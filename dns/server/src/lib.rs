@@ -6,6 +6,7 @@
 //! [`dunlin_names`] does.
 
 mod cache;
+mod clients;
 mod cookie;
 mod decode;
 mod forward;
@@ -20,6 +21,7 @@ mod tcp;
 mod times;
 mod udp;
 
+pub use clients::{ClientEntry, ClientUpstreams, ExpectedClient};
 pub use gate::Network;
 pub use listen::{DnsConfig, DnsError, DnsServer, covers};
 pub use resolver::Upstream;

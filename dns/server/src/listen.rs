@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use crate::clients::{ClientUpstreams, Clients};
 use crate::cookie::Cookies;
 use crate::forward::Forwarder;
 use crate::gate::{Buckets, Network};
@@ -59,6 +60,8 @@ pub struct DnsConfig {
     pub rate: Option<u32>,
     /// Whom to ask for names of other zones; names for which there is nobody are REFUSED.
     pub forward: Vec<Upstream>,
+    /// Clients that have their own resolvers in place of `forward`.
+    pub clients: Arc<ClientUpstreams>,
     /// How long a silent TCP client is kept.
     pub tcp_idle: Duration,
     /// Everything random, cookies among it: it must not be guessed.
@@ -79,6 +82,7 @@ impl DnsConfig {
             own: BTreeSet::new(),
             rate: None,
             forward: Vec::new(),
+            clients: Arc::default(),
             tcp_idle: TCP_IDLE,
             seed,
         }
@@ -311,6 +315,7 @@ fn share(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
         allow: config.allow.iter().copied().chain(config.own.iter().copied().map(Network::only)).collect(),
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
         forwarder: forwarding,
+        clients: Clients::new(Arc::clone(&config.clients), config.seed.split("dns-clients"), Arc::clone(&tally)),
         panics: AtomicU64::new(0),
         turns: Arc::new(Semaphore::new(tcp::TURNS)),
     };

@@ -17,6 +17,7 @@ use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use tokio::sync::Semaphore;
 
+use crate::clients::Clients;
 use crate::cookie::{Cookies, Judged};
 use crate::decode::{decode, opt_at};
 use crate::forward::Forwarder;
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) allow: Vec<Network>,
     pub(crate) cookies: Cookies,
     pub(crate) forwarder: OnceLock<Arc<Forwarder>>,
+    pub(crate) clients: Clients,
     /// Questions that made the full path panic: a fault of ours, and survived.
     pub(crate) panics: AtomicU64,
     /// Turns of the full path for connections.
@@ -233,7 +235,7 @@ fn sections(shared: &Shared, asker: &Asker, is_allowed: bool, rng: &mut Rng, tal
         Answer::NoData(soa) => Sections::negative(ResponseCode::NoError, &soa),
         Answer::NoName(soa) => Sections::negative(ResponseCode::NXDomain, &soa),
         // Who does not want recursion is not told what others asked for, either.
-        Answer::NotOurs if asker.head.recursion_desired && shared.forwarder.get().is_some() => return None,
+        Answer::NotOurs if asker.head.recursion_desired && shared.forwards_for(asker.address) => return None,
         Answer::NotOurs => Sections::error(ResponseCode::Refused),
     })
 }

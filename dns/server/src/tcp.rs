@@ -185,9 +185,7 @@ async fn questions(mut read: OwnedReadHalf, address: IpAddr, tcp: &Tcp, mut rng:
                 sent
             }
             Reply::Ask(asker) => {
-                if let Some(forwarder) = tcp.shared.forwarder.get() {
-                    forwarder.ask(*asker, Way::Tcp(room));
-                }
+                tcp.shared.forward(*asker, Way::Tcp(room));
                 true
             }
             Reply::Nothing => false,

@@ -159,9 +159,7 @@ impl Work {
         match reply(&self.shared, question, client, &mut self.rng, &self.tally) {
             Reply::Send(bytes) => copy(&bytes, room),
             Reply::Ask(asker) => {
-                if let Some(forwarder) = self.shared.forwarder.get() {
-                    forwarder.ask(*asker, Way::Udp(Arc::clone(socket), Box::new(*peer)));
-                }
+                self.shared.forward(*asker, Way::Udp(Arc::clone(socket), Box::new(*peer)));
                 0
             }
             Reply::Nothing => 0,

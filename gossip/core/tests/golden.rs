@@ -718,3 +718,63 @@ fn versions() {
     assert_eq!(fact.read_as::<Removal>(), Some(removal));
     assert_eq!(codec::decode::<Removal>(&grown).ok(), None, "messages are read to their end");
 }
+
+#[test]
+fn container_options_for_dns_hooks_and_peers_keep_their_bytes() {
+    let texts = |text: &str| vec![text.to_owned()];
+    let hook = Hook {
+        command: texts("a"),
+        user: Some("u".into()),
+        privileged: true,
+        working_dir: Some("/".into()),
+        environment: [("k".into(), Content("v".into()))].into(),
+    };
+    let (service, container) = (Peer::Service(ServiceName::new("x").unwrap()), Peer::Container("y".into()));
+    golden(&ContainerOption::DnsServers(vec![Ipv4Addr::new(1, 2, 3, 4).into()]), "1b010001020304");
+    golden(&ContainerOption::DnsSearch(texts("a")), "1c010161");
+    golden(&ContainerOption::DnsOptions(texts("a")), "1d010161");
+    golden(&ContainerOption::StartInterval(Duration::from_secs(5)), "1e0500");
+    golden(&ContainerOption::PostStart(vec![hook]), "20010101610101750101012f01016b0176");
+    golden(&ContainerOption::PreStop(vec![Hook { command: texts("a"), ..Hook::default() }]), "210101016100000000");
+    golden(&ContainerOption::NoNetwork, "32");
+    golden(&ContainerOption::NetworkOf(service.clone()), "33000178");
+    golden(&ContainerOption::PidOf(container.clone()), "34010179");
+    golden(&ContainerOption::IpcOf(service), "35000178");
+    golden(&ContainerOption::IpcMode("none".into()), "36046e6f6e65");
+    golden(&ContainerOption::VolumesFrom(vec![VolumesFrom { peer: container, read_only: true }]), "370101017901");
+    golden(&ContainerOption::SharesVolumes, "38");
+}
+
+#[test]
+fn container_options_for_the_engine_keep_their_bytes() {
+    let rate = |value| BTreeMap::from([("d".to_owned(), value)]);
+    let pair = || BTreeMap::from([("k".to_owned(), "v".to_owned())]);
+    let cpu = CpuScheduling { shares: 1, period: 2, quota: 3, realtime_period: 4, realtime_runtime: 5 };
+    let block_io = BlockIo {
+        weight: 10,
+        device_weights: rate(1),
+        read_bytes: rate(2),
+        write_bytes: rate(3),
+        read_operations: rate(4),
+        write_operations: rate(5),
+    };
+    let (ids, capabilities) = (vec!["0".to_owned()], vec!["c".to_owned()]);
+    let devices = EngineDevices { driver: Some("n".into()), count: -1, ids, capabilities, options: pair() };
+    golden(&ContainerOption::Runtime("a".into()), "1f0161");
+    golden(&ContainerOption::MemorySwap(-1), "2201");
+    golden(&ContainerOption::MemorySwappiness(60), "233c");
+    golden(&ContainerOption::OomKillDisable, "24");
+    golden(&ContainerOption::CpuScheduling(cpu), "250102030405");
+    golden(&ContainerOption::BlockIo(block_io), "260a0101640101016402010164030101640401016405");
+    golden(&ContainerOption::DomainName("a".into()), "270161");
+    golden(&ContainerOption::HostUts, "28");
+    golden(&ContainerOption::UserNamespace("a".into()), "290161");
+    golden(&ContainerOption::MacAddress("a".into()), "2a0161");
+    golden(&ContainerOption::HostCgroupNamespace(true), "2b01");
+    golden(&ContainerOption::CgroupParent("a".into()), "2c0161");
+    golden(&ContainerOption::DeviceCgroupRules(vec!["a".into()]), "2d010161");
+    golden(&ContainerOption::StorageOptions(pair()), "2e01016b0176");
+    golden(&ContainerOption::SeccompProfile(Content("{}".into())), "2f027b7d");
+    golden(&ContainerOption::EngineDevices(vec![devices]), "300101016e0101013001016301016b0176");
+    golden(&ContainerOption::EngineSocket, "31");
+}

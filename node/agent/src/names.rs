@@ -87,6 +87,7 @@ impl Names {
         let mut config = DnsConfig::new(listens::apart(listen), &settings.domain, &cluster.to_string(), seed);
         config.here = Some(me);
         config.knows_zone = false;
+        config.clients = Arc::clone(resolvers.clients());
         config.allow.extend(settings.dns_allow.iter().copied());
         // Not the networks that they are in: beside a host with a public address are those of others.
         config.own = host::addresses();

@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use dunlin_dns::ClientUpstreams;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{StackName, Workload};
 use futures_util::StreamExt;
@@ -104,6 +105,7 @@ pub struct Resolvers {
     looked: Notify,
     /// Somebody waited for that.
     waited: OnceCell<()>,
+    clients: Arc<ClientUpstreams>,
 }
 
 impl Resolvers {
@@ -117,7 +119,14 @@ impl Resolvers {
             up: Notify::new(),
             looked: Notify::new(),
             waited: OnceCell::new(),
+            clients: Arc::default(),
         }
+    }
+
+    /// The containers that have their own upstream resolvers.
+    #[must_use]
+    pub const fn clients(&self) -> &Arc<ClientUpstreams> {
+        &self.clients
     }
 
     fn found(&self) -> MutexGuard<'_, Found> {

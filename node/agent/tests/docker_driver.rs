@@ -9,6 +9,8 @@ mod given;
 mod host;
 #[path = "docker_driver/images.rs"]
 mod images;
+#[path = "docker_driver/keys.rs"]
+mod keys;
 #[path = "docker_driver/names.rs"]
 mod names;
 #[path = "docker_driver/options.rs"]

@@ -250,6 +250,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         pids_limit: 0,
         devices: Vec::new(),
         data: BTreeSet::new(),
+        peers: BTreeMap::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },
         may_be_done: false,
         lease: None,

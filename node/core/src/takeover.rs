@@ -105,6 +105,9 @@ impl Node {
         if let Some(leaving) = &self.leaving {
             return Judgement::Stop(leaving.reason().to_string());
         }
+        if let Some(peer) = self.owned.lost_peer(own) {
+            return Judgement::Stop(alloc::format!("its peer {peer} has ended on this node"));
+        }
         let Some(force) = self.view.wanted(replica).cloned() else {
             // What is not understood here, not here as a whole, or not here yet, is no reason to stop anything.
             let is_known = self.view.understands(&replica.service.stack) && !self.gossip.owes_copy();
@@ -197,7 +200,8 @@ impl Node {
         if let Some(taint) = orders.taint_against(taints, Some(TaintEffect::NoExecute)) {
             return Some(Misfit::Tainted(taint.to_string()));
         }
-        if let Some(misfit) = self.view.data_elsewhere(replica, spec, self.me) {
+        let of_users = || self.view.user_data_elsewhere(&replica.service, self.me);
+        if let Some(misfit) = self.view.data_elsewhere(replica, spec, self.me).or_else(of_users) {
             return Some(misfit);
         }
         let waiting = Waiting { replica, spec, refused_by: &[] };
@@ -453,26 +457,6 @@ impl Node {
         self.names.node(self.me);
         self.mark_all_own();
         self.schedule.sweep(now);
-    }
-
-    /// Gives up what no longer fits, the least important first, of that what could run elsewhere, and the youngest of
-    /// these. Only a node that shrank has such. What only waits to start goes as well: it would never have room.
-    pub(crate) fn shed(&mut self, now: Instant, out: &mut Outputs) {
-        let gives = offered(&self.config.header);
-        if self.view.nodes().get(&self.me).is_some_and(|known| !gives.holds(&known.reserved)) {
-            self.give_back(now);
-        }
-        loop {
-            let live = self.owned.map.iter().filter(|(_, own)| own.record.phase.is_live());
-            let sum = live.clone().fold(Room::default(), |sum, (_, own)| sum.plus(&held(&own.record)));
-            if gives.holds(&sum) {
-                return;
-            }
-            let priority = |own: &Own| own.spec().map_or(i32::MIN, |spec| spec.priority);
-            let key = |own: &Own| (priority(own), own.is_bound(), core::cmp::Reverse(own.record.epoch));
-            let Some(id) = live.min_by_key(|(_, own)| key(own)).map(|(id, _)| *id) else { return };
-            self.stop(id, "the node has less to give than before", now, out);
-        }
     }
 }
 

@@ -209,7 +209,8 @@ impl Node {
             self.look_at_homes(home, now);
         }
         let mounting: BTreeSet<ServiceKey> = self.view.mounting(volume).cloned().collect();
-        self.mark_own(|replica| mounting.contains(&replica.service));
+        let peers: BTreeSet<ServiceKey> = mounting.iter().flat_map(|user| self.view.single_peers(user)).collect();
+        self.mark_own(|replica| mounting.contains(&replica.service) || peers.contains(&replica.service));
         if had_data {
             // What did not start here for want of that data may do so by now.
             self.lift_failed_starts(now, |replica, _| mounting.contains(&replica.service));

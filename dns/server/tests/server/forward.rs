@@ -473,3 +473,40 @@ async fn names_for_which_there_is_no_resolver_are_refused_until_there_is_one() {
     assert_eq!(first(&udp(at, &ask("b.example")).await), "192.0.2.2");
     assert_eq!(first(&udp(at, &ask("other.corp.example")).await), "192.0.2.1");
 }
+
+#[tokio::test]
+async fn client_with_own_resolvers_gets_their_answers_and_the_zone() {
+    let (default, own) = (fake(|message, _| address(message, 60, 1)), fake(|message, _| address(message, 60, 2)));
+    let config = forwarding(&[&default.at.to_string()]);
+    let clients = Arc::clone(&config.clients);
+    let (_server, at) = started(config).await;
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
+
+    let entry = clients.expect_client().register([127, 0, 0, 1].into(), vec![own.at]);
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.2", "the default cache is not shared");
+    assert_eq!(first(&tcp(at, &ask("example.org")).await), "192.0.2.2");
+    assert_eq!(udp(at, &ask("no.shop.dunlin.internal")).await.code(), 3);
+    assert_eq!(own.asked.load(Ordering::SeqCst), 1, "names of the zone are not forwarded");
+
+    drop(entry);
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
+}
+
+#[tokio::test]
+async fn expected_client_that_never_registers_does_not_block_others() {
+    let default = fake(|message, _| address(message, 60, 1));
+    let config = forwarding(&[&default.at.to_string()]);
+    let _expected = config.clients.expect_client();
+    let (_server, at) = started(config).await;
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
+}
+
+#[tokio::test]
+async fn ended_client_does_not_remove_the_next_owner_of_its_address() {
+    let clients = config().clients;
+    let (address, server) = ([172, 17, 0, 2].into(), SocketAddr::from(([192, 0, 2, 53], 53)));
+    let ended = clients.expect_client().register(address, Vec::new());
+    let _next = clients.expect_client().register(address, vec![server]);
+    drop(ended);
+    assert_eq!(clients.servers_of(address), Some(vec![server]));
+}

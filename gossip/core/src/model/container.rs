@@ -4,10 +4,12 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mount, Workload};
+use super::{BlockIo, CpuScheduling, EngineDevices, Hook, Mount, Peer, VolumesFrom, Workload};
+use crate::time::Duration;
 
 /// One thing that a specification says of its container. What it leaves unsaid is the image's and the engine's matter.
 ///
@@ -69,9 +71,95 @@ pub enum ContainerOption {
     Logging(Logging),
     /// It has its host's network, and no address or port of its own.
     HostNetwork,
+    /// The name servers that answer for names outside the cluster's zone.
+    DnsServers(Vec<IpAddr>),
+    /// Search domains, tried after the stack's own.
+    DnsSearch(Vec<String>),
+    /// Resolver options, as in resolv.conf(5).
+    DnsOptions(Vec<String>),
+    /// The longest pause between two health checks during the start period.
+    StartInterval(Duration),
+    /// The name of one of the engine's runtimes.
+    Runtime(String),
+    /// Commands that run in the container after it has started.
+    PostStart(Vec<Hook>),
+    /// Commands that run in the container before it gets its stop signal.
+    PreStop(Vec<Hook>),
+    /// The limit of memory and swap together, in bytes; -1 allows any amount of swap.
+    MemorySwap(i64),
+    /// How readily the kernel swaps the container's pages, from 1 to 100.
+    MemorySwappiness(u8),
+    /// At the memory limit the kernel pauses the container instead of killing a process.
+    OomKillDisable,
+    /// Settings of the kernel's processor scheduler.
+    CpuScheduling(CpuScheduling),
+    /// Weights and limits of block I/O.
+    BlockIo(BlockIo),
+    /// The container's NIS domain name.
+    DomainName(String),
+    /// The container shares its host's UTS namespace, and so has the host's name.
+    HostUts,
+    /// The user namespace, in the engine's words: `host`, or Podman's `keep-id`.
+    UserNamespace(String),
+    /// The address of the container's network interface.
+    MacAddress(String),
+    /// The control group namespace: the host's if true, else a private one.
+    HostCgroupNamespace(bool),
+    /// The control group below which the engine creates the container's.
+    CgroupParent(String),
+    /// Rules of the device control group, as in `c 189:* rmw`.
+    DeviceCgroupRules(Vec<String>),
+    /// Options of the engine's storage driver.
+    StorageOptions(BTreeMap<String, String>),
+    /// A seccomp profile, as JSON.
+    SeccompProfile(Content),
+    /// Devices that the engine selects. They replace the NVIDIA GPUs that the node would select.
+    EngineDevices(Vec<EngineDevices>),
+    /// The engine's socket is mounted at `/var/run/docker.sock`.
+    EngineSocket,
+    /// The container has a loopback interface and no other.
+    NoNetwork,
+    /// The container joins the network namespace of a peer.
+    NetworkOf(Peer),
+    /// The container joins the PID namespace of a peer.
+    PidOf(Peer),
+    /// The container joins the IPC namespace of a peer.
+    IpcOf(Peer),
+    /// The kind of the container's own IPC namespace: `shareable`, `private` or `none`.
+    IpcMode(String),
+    /// The container mounts everything that these peers mount.
+    VolumesFrom(Vec<VolumesFrom>),
+    /// Other containers mount this one's volumes, so a restart keeps the anonymous ones.
+    SharesVolumes,
 }
 
 impl Workload {
+    /// The options of a container. A process has none.
+    #[must_use]
+    pub fn options(&self) -> &[ContainerOption] {
+        match self {
+            Self::Exec(_) => &[],
+            Self::Docker(image) => &image.options,
+        }
+    }
+
+    /// The longest pause between two health checks during the start period, if the specification has one.
+    #[must_use]
+    pub fn start_interval(&self) -> Option<Duration> {
+        self.options().iter().find_map(|option| match option {
+            ContainerOption::StartInterval(interval) => Some(*interval),
+            _ => None,
+        })
+    }
+
+    /// True if the engine, and not the node, selects the container's GPUs.
+    #[must_use]
+    pub fn has_engine_gpus(&self) -> bool {
+        self.options().iter().any(|option| {
+            matches!(option, ContainerOption::EngineDevices(requests) if requests.iter().any(EngineDevices::is_for_gpus))
+        })
+    }
+
     /// True for what listens on its host itself: a process, and a container with its host's network.
     #[must_use]
     pub fn is_on_host_network(&self) -> bool {
@@ -83,8 +171,7 @@ impl Workload {
 
     /// The files that a container gets with its specification.
     pub fn files(&self) -> impl Iterator<Item = &ContainerFile> {
-        let options = if let Self::Docker(image) = self { image.options.as_slice() } else { &[] };
-        let files = options.iter().filter_map(|option| match option {
+        let files = self.options().iter().filter_map(|option| match option {
             ContainerOption::Configs(files) | ContainerOption::Secrets(files) => Some(files),
             _ => None,
         });

@@ -8,12 +8,14 @@ mod container;
 mod cron;
 mod demand;
 mod device;
+mod engine;
 mod job;
 mod listening;
 mod name;
 mod naming;
 mod node;
 mod orders;
+mod peer;
 mod placing;
 mod resources;
 mod rollout;
@@ -32,12 +34,14 @@ pub use demand::{Besides, Demand, PortRange, Preemptible, Standing};
 pub use device::{
     DeviceGroup, DeviceHold, DeviceRequest, Further, Held, MAX_DEVICES, Presence, Relieved, Supply, WHOLE, device_kind,
 };
+pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
 pub use job::{Finish, Job, ServiceKind};
 pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{Asker, NameError, NodeName, ReplicaKey, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::Naming;
 pub use node::{CertificateInfo, DriverKind, Flaps, HeaderLater, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
+pub use peer::{Peer, Shared, VolumesFrom};
 pub use placing::{Affinity, Placing, Skew, Strategy, Tolerance};
 pub use resources::Resources;
 pub use rollout::{

@@ -5,21 +5,24 @@
 //!
 //! What may run only under a lease has a guard ([`guard`]) from before its start to its end, and without one it is ended.
 
+mod output;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dunlin_core::face::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
-use dunlin_gossip::model::{AllocId, StackName, StopPolicy, Workload};
-use futures_util::{Stream, StreamExt};
+use dunlin_gossip::model::{AllocId, ContainerOption, Hook, StackName, StopPolicy, Workload};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::Order;
+pub(super) use output::send;
+
+use super::dns::Registration;
 use super::docker::{AGAIN, CALL, Engine, Found, NotStarted, State};
 use super::guard::{self, Guards, Lease};
+use super::{Order, hooks, saved};
 use crate::keep::record;
 
 /// Between two kills of a container that does not end.
@@ -30,8 +33,6 @@ const SIGNAL_AGAIN: Duration = Duration::from_millis(500);
 const END_TOLD: Duration = Duration::from_secs(2);
 /// As good as for ever.
 const YEAR: Duration = Duration::from_secs(31_536_000);
-/// How often a follower of output looks for the next attempt.
-const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 struct Live {
@@ -43,6 +44,10 @@ struct Live {
     lease: Option<Lease>,
     /// Exit code 0 ends it for good.
     may_be_done: bool,
+    /// The options that matter after the start ([`saved`]).
+    options: Vec<ContainerOption>,
+    /// Keeps its `dns` in force.
+    _dns: Registration,
 }
 
 /// It was told to stop.
@@ -98,6 +103,22 @@ impl Live {
         self.stop = Some(stop);
     }
 
+    /// Runs the hooks for at most the grace period, then stops the container with a grace period of its own.
+    fn end_after_hooks(&mut self, engine: &Arc<Engine>, hooks: Vec<Hook>, policy: &StopPolicy) {
+        let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), policy.signal.clone());
+        let grace = policy.grace.min(YEAR);
+        let mut stop = Stopping { sending: JoinSet::new(), kill_at: Instant::now() + grace * 2 };
+        stop.sending.spawn(async move {
+            engine.run_pre_stop(&id, &hooks, grace).await;
+            while !engine.signal(&id, &signal).await {
+                sleep(SIGNAL_AGAIN).await;
+            }
+            sleep(grace).await;
+            engine.signal(&id, "SIGKILL").await;
+        });
+        self.stop = Some(stop);
+    }
+
     /// Nobody would end it at the end of its lease, so it ends now: by the kernel, and by the engine as long as that takes.
     async fn end_unguarded(&mut self) {
         tracing::warn!(container = self.id, "it may run only under a lease, and its guard is gone: killed");
@@ -143,7 +164,9 @@ impl Container {
         let lease = if found.is_leased { self.guards.find(&found.id).await } else { None };
         let is_unguarded = found.is_leased && lease.is_none();
         let Found { attempt, id, stack, may_be_done, .. } = found;
-        let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done };
+        let options = self.engine.load_options(self.alloc).await;
+        let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options));
+        let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns };
         if is_unguarded {
             live.end_unguarded().await;
         }
@@ -197,8 +220,8 @@ impl Container {
                     }
                 }
                 Wake::Elsewhere => {
-                    if let Some(Live { attempt, stack: Some(stack), .. }) = &mut self.live {
-                        self.engine.tell_servers(self.alloc, *attempt, stack).await;
+                    if let Some(Live { attempt, stack: Some(stack), options, .. }) = &mut self.live {
+                        self.engine.tell_servers(self.alloc, *attempt, stack, options).await;
                     }
                 }
             }
@@ -264,11 +287,17 @@ impl Container {
                 })?
             }
         };
-        let begun = self.begin(&id, spec, &mut lease, orders).await;
+        let options = saved::needed_later(spec);
+        let expected = self.engine.expect_dns_client(&options);
+        let mut begun = self.begin(&id, spec, &mut lease, orders).await;
+        let _dns = self.engine.register_dns_client(&id, &options, expected);
+        if matches!(begun, Ok(true)) {
+            begun = self.post_start(&id, spec, &mut lease, orders).await;
+        }
         if matches!(begun, Ok(true)) {
             let stack = Some(spec.replica.service.stack.clone());
             let (attempt, may_be_done) = (spec.attempt, spec.may_be_done);
-            return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done }));
+            return Ok(Some(Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns }));
         }
         let is_gone = self.engine.remove(&id).await;
         match &mut lease {
@@ -306,6 +335,30 @@ impl Container {
         // What has ended by now is out of sight, too.
         let is_known = self.guards.find(id).await.is_some() || timeout(END_TOLD, engine.end(id)).await.is_ok();
         if is_known { Ok(true) } else { Err(guard::out_of_reach()) }
+    }
+
+    /// Runs the `post_start` hooks. If one fails, or the start is called off (false), the container is stopped in order.
+    async fn post_start(
+        &mut self,
+        id: &str,
+        spec: &StartSpec,
+        lease: &mut Option<Lease>,
+        orders: &mut Orders,
+    ) -> Result<bool, StartFailure> {
+        let (engine, hooks) = (Arc::clone(&self.engine), hooks::post_start(spec.workload.options()));
+        if hooks.is_empty() {
+            return Ok(true);
+        }
+        let outcome = match self.attend(engine.run_post_start(id, hooks), spec.attempt, lease, orders).await {
+            Some(Ok(())) => return Ok(true),
+            Some(Err(why)) => Err(StartFailure::Other(why)),
+            None => Ok(false),
+        };
+        if engine.signal(id, &spec.stop.signal).await {
+            // The caller removes the container, which kills it if it still runs.
+            let _ended = timeout(spec.stop.grace.min(YEAR), engine.end(id)).await;
+        }
+        outcome
     }
 
     /// Waits for the engine, for minutes if need be, without being deaf to a stop or a longer lease meanwhile; what was said before
@@ -368,6 +421,10 @@ impl Container {
             self.tell(DriverEvent::Exited { alloc: self.alloc, attempt, exit }).await;
             return;
         };
+        let hooks = hooks::pre_stop(&live.options).to_vec();
+        if !hooks.is_empty() && live.stop.is_none() && !policy.grace.is_zero() {
+            return live.end_after_hooks(&self.engine, hooks, policy);
+        }
         let by = Instant::now() + policy.grace.min(YEAR);
         let kill_at = live.stop.as_ref().map_or(by, |before| before.kill_at.min(by));
         live.end_by(&self.engine, &policy.signal, kill_at);
@@ -427,68 +484,6 @@ impl Container {
             Err(failure) => {
                 tracing::warn!(alloc = %self.alloc, ?failure, "its containers stay until the engine answers")
             }
-        }
-    }
-}
-
-/// Sends the output of an allocation's containers, in the order of their attempts; while it `goes_on`, also what comes.
-pub(super) async fn send(
-    engine: Arc<Engine>,
-    alloc: AllocId,
-    goes_on: impl Fn() -> bool + Send,
-    tail: Option<usize>,
-    to: mpsc::Sender<Bytes>,
-) {
-    let mut sent = 0;
-    let mut tail = tail;
-    loop {
-        // Asked before looking: what is written before an allocation has ended is read.
-        let follow = goes_on();
-        let mut found = match engine.list(Some(alloc)).await {
-            Ok(found) => found,
-            Err(failure) => {
-                tracing::warn!(%alloc, ?failure, "its output cannot be read");
-                return;
-            }
-        };
-        let known = !found.is_empty();
-        // What has not begun has said nothing, and its output would end at once.
-        found.retain(|found| found.state != State::Made);
-        let newest = found.last().map_or(0, |found| found.attempt);
-        // The last lines are the last attempt's.
-        found.retain(|found| found.attempt > sent && (tail.is_none() || found.attempt == newest));
-        for container in found {
-            let last = container.attempt == newest;
-            let Some(output) = engine.output(&container.id, follow && last, tail.take()) else { return };
-            if !pass_on(output, &to).await {
-                return;
-            }
-            sent = container.attempt;
-        }
-        if !follow || !known {
-            return;
-        }
-        tokio::select! {
-            () = to.closed() => return,
-            () = sleep(LOOK) => {}
-        }
-    }
-}
-
-/// True once all is sent, false if nobody listens any more.
-async fn pass_on(output: impl Stream<Item = Bytes>, to: &mpsc::Sender<Bytes>) -> bool {
-    let mut output = std::pin::pin!(output);
-    loop {
-        tokio::select! {
-            piece = output.next() => match piece {
-                Some(piece) => {
-                    if to.send(piece).await.is_err() {
-                        return false;
-                    }
-                }
-                None => return true,
-            },
-            () = to.closed() => return false,
         }
     }
 }

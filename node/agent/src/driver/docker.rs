@@ -201,6 +201,8 @@ impl Engine {
         };
         let mut body = self.body(spec, image, run);
         self.give(spec, &mut body).await.map_err(NotStarted::Failed)?;
+        self.join_peers(spec, &mut body).await.map_err(NotStarted::Failed)?;
+        self.save_options(spec).await.map_err(NotStarted::Failed)?;
         match self.create(&docker, &name, spec, body).await {
             Ok(made) => Ok(made.id),
             // A volume's driver may be missing as well.
@@ -245,6 +247,8 @@ impl Engine {
             labels: Some(spec.labels.clone().into_iter().chain(labels).collect()),
             exposed_ports: Some(bindings.keys().cloned().collect()),
             stop_signal: (spec.stop.signal != ANY_SIGNAL).then(|| spec.stop.signal.clone()),
+            // The engine stops containers by itself when it shuts down.
+            stop_timeout: i64::try_from(spec.stop.grace.as_millis().div_ceil(1_000)).ok(),
             host_config: Some(HostConfig {
                 port_bindings: Some(bindings),
                 log_config: Some(logging::config(Logging::default())),
@@ -252,7 +256,7 @@ impl Engine {
             }),
             ..ContainerCreateBody::default()
         };
-        options::set(&image.options, &spec.replica.service.stack, &mut body);
+        options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);
         body
     }
 
@@ -261,7 +265,7 @@ impl Engine {
         let some = |amount: u64| i64::try_from(amount).ok().filter(|amount| *amount > 0);
         let quota = some(spec.limits.cpu_milli).and_then(|_| some(cgroup::quota(spec.limits.cpu_milli)));
         let memory = some(spec.limits.memory_bytes);
-        let gpus = spec.devices.iter().filter(|(kind, _)| kind == gpus::GPU);
+        let gpus = spec.devices.iter().filter(|(kind, _)| kind == gpus::GPU && !spec.workload.has_engine_gpus());
         let gpus = gpus.filter_map(|(_, number)| self.gpus.get(usize::try_from(*number).ok()?));
         let (mut ids, mut nodes) = (Vec::new(), Vec::new());
         for gpu in gpus {
@@ -288,8 +292,6 @@ impl Engine {
             cpu_period: quota.and_then(|_| some(cgroup::PERIOD_US)),
             cpu_quota: quota,
             memory,
-            // No swap beside it: the limit is what it says.
-            memory_swap: memory,
             pids_limit: some(spec.pids_limit),
             device_requests: has_ids.then(|| vec![request]),
             devices: (!nodes.is_empty()).then(|| nodes.into_iter().map(mapping).collect()),

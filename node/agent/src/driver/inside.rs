@@ -30,7 +30,7 @@ const LOOK: Duration = Duration::from_millis(20);
 const LAST_LOOK: Duration = Duration::from_secs(1);
 /// The exit code of what was killed.
 const KILLED: i64 = 137;
-const SILENT: &str = "the container engine does not answer";
+pub(super) const SILENT: &str = "the container engine does not answer";
 
 /// What a command says, piece by piece.
 type Said = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
@@ -55,7 +55,7 @@ impl Engine {
         let engine = Arc::clone(self);
         // A task of its own: what takes too long is killed also if nobody waits for that any more.
         let tried = tokio::spawn(async move {
-            match timeout(patience, engine.run(&made.id)).await {
+            match timeout(patience, engine.run(&made.id, "health check")).await {
                 Ok(ended) => ended,
                 Err(_) => {
                     engine.kill_inside(&made.id, &container).await;
@@ -72,7 +72,8 @@ impl Engine {
         Ok(found.last().filter(|found| found.state == State::Running).map(|found| found.id.clone()))
     }
 
-    async fn run(&self, exec: &str) -> Result<(), String> {
+    /// Runs a command that was created, to its end. The error has its name, exit code and last output.
+    pub(super) async fn run(&self, exec: &str, name: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| SILENT)?;
         let started = docker.start_exec(exec, None::<StartExecOptions>).await.map_err(|error| unanswered(&error))?;
         let mut said = Vec::new();
@@ -87,7 +88,7 @@ impl Engine {
         if code == 0 {
             return Ok(());
         }
-        Err(probe::failed(&format!("exited with code {code}"), &said))
+        Err(probe::with_last_line(&format!("{name} exited with code {code}"), &said))
     }
 
     /// Runs a command inside the container of an allocation for a client.

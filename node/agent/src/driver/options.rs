@@ -1,61 +1,151 @@
 //! What a specification says of its container, in the words of the engine's API, as Docker Compose has it.
 
-use bollard::models::{ContainerCreateBody, DeviceMapping, ResourcesUlimits};
-use dunlin_gossip::model::{ContainerOption, HostDevice, StackName, Ulimit};
+use std::collections::BTreeMap;
+use std::path::Path;
 
+use bollard::models::{
+    ContainerCreateBody, DeviceMapping, DeviceRequest, EndpointSettings, HostConfig, HostConfigCgroupnsModeEnum, Mount,
+    NetworkingConfig, ResourcesBlkioWeightDevice, ResourcesUlimits, ThrottleDevice,
+};
+use dunlin_gossip::model::{BlockIo, ContainerOption, CpuScheduling, EngineDevices, HostDevice, StackName, Ulimit};
+
+use super::resolv::in_place;
 use super::{logging, volumes};
 
 /// The security option that is no field of its own: the files of the kernel that engines hide.
 const BARE_KERNEL: &str = "systempaths=unconfined";
 
-/// Says it to the engine, beside what the node has decided.
-pub(super) fn set(options: &[ContainerOption], stack: &StackName, body: &mut ContainerCreateBody) {
+/// Says it to the engine, beside what the node has decided. `engine` is the engine's address.
+pub(super) fn set(options: &[ContainerOption], stack: &StackName, engine: &str, body: &mut ContainerCreateBody) {
     let mut host = body.host_config.take().unwrap_or_default();
     for option in options.iter().cloned() {
-        match option {
-            ContainerOption::User(user) => body.user = Some(user),
-            ContainerOption::Hostname(name) => body.hostname = Some(name),
-            ContainerOption::CapAdd(names) => host.cap_add = Some(names),
-            ContainerOption::CapDrop(names) => host.cap_drop = Some(names),
-            ContainerOption::Privileged => host.privileged = Some(true),
-            ContainerOption::ReadOnly => host.readonly_rootfs = Some(true),
-            ContainerOption::Init(wanted) => host.init = Some(wanted),
-            ContainerOption::Tmpfs(places) => host.tmpfs = Some(places.into_iter().collect()),
-            ContainerOption::ShmSize(bytes) => host.shm_size = Some(i64::try_from(bytes).unwrap_or(i64::MAX)),
-            ContainerOption::Ulimits(limits) => host.ulimits = Some(limits.into_iter().map(ulimit).collect()),
-            ContainerOption::Sysctls(settings) => host.sysctls = Some(settings.into_iter().collect()),
-            ContainerOption::GroupAdd(groups) => host.group_add = Some(groups),
-            ContainerOption::SecurityOpt(mut options) => {
-                if options.iter().any(|option| option == BARE_KERNEL) {
-                    options.retain(|option| option != BARE_KERNEL);
-                    (host.masked_paths, host.readonly_paths) = (Some(Vec::new()), Some(Vec::new()));
-                }
-                host.security_opt = Some(options);
-            }
-            ContainerOption::ExtraHosts(lines) => host.extra_hosts = Some(lines),
-            // GPUs that the node chose may be there.
-            ContainerOption::Devices(devices) => {
-                host.devices.get_or_insert_default().extend(devices.into_iter().map(device));
-            }
-            ContainerOption::Cpuset(processors) => host.cpuset_cpus = Some(processors),
-            ContainerOption::OomScoreAdj(score) => host.oom_score_adj = Some(score.into()),
-            ContainerOption::Tty => body.tty = Some(true),
-            ContainerOption::StdinOpen => body.open_stdin = Some(true),
-            ContainerOption::HostPid => host.pid_mode = Some("host".to_owned()),
-            ContainerOption::HostIpc => host.ipc_mode = Some("host".to_owned()),
-            ContainerOption::Mounts(mounts) => volumes::set(mounts, stack, &mut host),
-            // They have to be written first: `given`.
-            ContainerOption::Configs(_) | ContainerOption::Secrets(_) => {}
-            ContainerOption::Annotations(said) => host.annotations = Some(said.into_iter().collect()),
-            ContainerOption::Logging(said) => host.log_config = Some(logging::config(said)),
-            ContainerOption::HostNetwork => {
-                host.network_mode = Some("host".to_owned());
-                // It has its ports there already.
-                (host.port_bindings, body.exposed_ports) = (None, None);
-            }
-        }
+        set_one(option, (stack, engine), body, &mut host);
     }
     body.host_config = Some(host);
+}
+
+fn set_one(
+    option: ContainerOption,
+    (stack, engine): (&StackName, &str),
+    body: &mut ContainerCreateBody,
+    host: &mut HostConfig,
+) {
+    use ContainerOption as O;
+    match option {
+        O::User(user) => body.user = Some(user),
+        O::Hostname(name) => body.hostname = Some(name),
+        O::CapAdd(names) => host.cap_add = Some(names),
+        O::CapDrop(names) => host.cap_drop = Some(names),
+        O::Privileged => host.privileged = Some(true),
+        O::ReadOnly => host.readonly_rootfs = Some(true),
+        O::Init(wanted) => host.init = Some(wanted),
+        O::Tmpfs(places) => host.tmpfs = Some(places.into_iter().collect()),
+        O::ShmSize(bytes) => host.shm_size = Some(i64::try_from(bytes).unwrap_or(i64::MAX)),
+        O::Ulimits(limits) => host.ulimits = Some(limits.into_iter().map(ulimit).collect()),
+        O::Sysctls(settings) => host.sysctls = Some(settings.into_iter().collect()),
+        O::GroupAdd(groups) => host.group_add = Some(groups),
+        O::SecurityOpt(options) => set_security(options, host),
+        O::ExtraHosts(lines) => host.extra_hosts = Some(lines),
+        // GPUs that the node chose may be there.
+        O::Devices(devices) => host.devices.get_or_insert_default().extend(devices.into_iter().map(device)),
+        O::Cpuset(processors) => host.cpuset_cpus = Some(processors),
+        O::OomScoreAdj(score) => host.oom_score_adj = Some(score.into()),
+        O::Tty => body.tty = Some(true),
+        O::StdinOpen => body.open_stdin = Some(true),
+        O::HostPid => host.pid_mode = Some("host".to_owned()),
+        O::HostIpc => host.ipc_mode = Some("host".to_owned()),
+        O::Mounts(mounts) => volumes::set(mounts, stack, host),
+        O::Annotations(said) => host.annotations = Some(said.into_iter().collect()),
+        O::Logging(said) => host.log_config = Some(logging::config(said)),
+        O::HostNetwork => set_network_without_ports("host", body, host),
+        O::NoNetwork => set_network_without_ports("none", body, host),
+        O::Runtime(name) => host.runtime = Some(name),
+        O::MemorySwap(bytes) => host.memory_swap = Some(bytes),
+        O::MemorySwappiness(percent) => host.memory_swappiness = Some(percent.into()),
+        O::OomKillDisable => host.oom_kill_disable = Some(true),
+        O::CpuScheduling(cpu) => set_cpu(cpu, host),
+        O::BlockIo(limits) => set_block_io(limits, host),
+        O::DomainName(name) => body.domainname = Some(name),
+        O::HostUts => host.uts_mode = Some("host".to_owned()),
+        O::UserNamespace(mode) => host.userns_mode = Some(mode),
+        O::MacAddress(address) => body.networking_config = Some(with_mac_address(address)),
+        O::HostCgroupNamespace(true) => host.cgroupns_mode = Some(HostConfigCgroupnsModeEnum::HOST),
+        O::HostCgroupNamespace(false) => host.cgroupns_mode = Some(HostConfigCgroupnsModeEnum::PRIVATE),
+        O::CgroupParent(parent) => host.cgroup_parent = Some(parent),
+        O::DeviceCgroupRules(rules) => host.device_cgroup_rules = Some(rules),
+        O::StorageOptions(options) => host.storage_opt = Some(options.into_iter().collect()),
+        O::SeccompProfile(profile) => set_security(vec![format!("seccomp={}", profile.0)], host),
+        O::EngineDevices(all) => host.device_requests.get_or_insert_default().extend(all.into_iter().map(request)),
+        O::EngineSocket => host.mounts.get_or_insert_default().push(socket(engine)),
+        O::IpcMode(mode) => host.ipc_mode = Some(mode),
+        // The modules `given`, `dns`, `hooks` and `peers` apply these.
+        O::Configs(_) | O::Secrets(_) => {}
+        O::DnsServers(_) | O::DnsSearch(_) | O::DnsOptions(_) => {}
+        O::PostStart(_) | O::PreStop(_) => {}
+        O::NetworkOf(_) | O::PidOf(_) | O::IpcOf(_) | O::VolumesFrom(_) | O::SharesVolumes => {}
+        // The core times health checks.
+        O::StartInterval(_) => {}
+    }
+}
+
+fn set_security(mut options: Vec<String>, host: &mut HostConfig) {
+    if options.iter().any(|option| option == BARE_KERNEL) {
+        options.retain(|option| option != BARE_KERNEL);
+        (host.masked_paths, host.readonly_paths) = (Some(Vec::new()), Some(Vec::new()));
+    }
+    host.security_opt.get_or_insert_default().extend(options);
+}
+
+/// Selects a network mode in which the engine publishes no ports.
+fn set_network_without_ports(mode: &str, body: &mut ContainerCreateBody, host: &mut HostConfig) {
+    host.network_mode = Some(mode.to_owned());
+    (host.port_bindings, body.exposed_ports) = (None, None);
+}
+
+fn set_cpu(cpu: CpuScheduling, host: &mut HostConfig) {
+    let some = |value: u32| (value > 0).then_some(i64::from(value));
+    host.cpu_shares = some(cpu.shares);
+    // A limit in `cpus` has set these two already.
+    host.cpu_period = host.cpu_period.or_else(|| some(cpu.period));
+    host.cpu_quota = host.cpu_quota.or_else(|| some(cpu.quota));
+    host.cpu_realtime_period = some(cpu.realtime_period);
+    host.cpu_realtime_runtime = some(cpu.realtime_runtime);
+}
+
+fn set_block_io(limits: BlockIo, host: &mut HostConfig) {
+    let throttles = |rates: BTreeMap<String, u64>| {
+        let throttle = |(path, rate)| ThrottleDevice { path: Some(path), rate: i64::try_from(rate).ok() };
+        (!rates.is_empty()).then(|| rates.into_iter().map(throttle).collect())
+    };
+    let weight = |(path, weight)| ResourcesBlkioWeightDevice { path: Some(path), weight: usize::try_from(weight).ok() };
+    host.blkio_weight = (limits.weight > 0).then_some(limits.weight);
+    host.blkio_weight_device = Some(limits.device_weights.into_iter().map(weight).collect());
+    host.blkio_device_read_bps = throttles(limits.read_bytes);
+    host.blkio_device_write_bps = throttles(limits.write_bytes);
+    host.blkio_device_read_iops = throttles(limits.read_operations);
+    host.blkio_device_write_iops = throttles(limits.write_operations);
+}
+
+/// The engine's default network, with this address on it.
+fn with_mac_address(address: String) -> NetworkingConfig {
+    let endpoint = EndpointSettings { mac_address: Some(address), ..EndpointSettings::default() };
+    NetworkingConfig { endpoints_config: Some([("default".to_owned(), endpoint)].into()) }
+}
+
+fn request(EngineDevices { driver, count, ids, capabilities, options }: EngineDevices) -> DeviceRequest {
+    DeviceRequest {
+        driver,
+        count: Some(count.into()),
+        device_ids: Some(ids),
+        capabilities: (!capabilities.is_empty()).then(|| vec![capabilities]),
+        options: Some(options.into_iter().collect()),
+    }
+}
+
+/// The engine's socket at the path where clients look for it.
+fn socket(engine: &str) -> Mount {
+    let path = Path::new(engine.trim_start_matches("unix://"));
+    Mount { read_only: Some(false), ..in_place(path, "/var/run/docker.sock") }
 }
 
 fn ulimit((name, Ulimit { soft, hard }): (String, Ulimit)) -> ResourcesUlimits {
@@ -68,7 +158,7 @@ fn device(HostDevice { source, target, permissions }: HostDevice) -> DeviceMappi
 
 #[cfg(test)]
 mod tests {
-    use bollard::models::{HostConfig, PortMap};
+    use bollard::models::PortMap;
 
     use super::*;
 
@@ -90,7 +180,7 @@ mod tests {
         ];
         let published = HostConfig { port_bindings: Some(PortMap::new()), ..HostConfig::default() };
         let mut body = ContainerCreateBody { host_config: Some(published), ..ContainerCreateBody::default() };
-        set(&options, &stack(), &mut body);
+        set(&options, &stack(), "", &mut body);
         let host = || Some("host".to_owned());
         let expected = HostConfig {
             privileged: Some(true),
@@ -113,7 +203,7 @@ mod tests {
         let host = HostConfig { devices: Some(vec![render.clone()]), ..HostConfig::default() };
         let mut body = ContainerCreateBody { host_config: Some(host), ..ContainerCreateBody::default() };
         let [source, target, permissions] = ["/dev/fuse", "/dev/fuse", "rw"].map(str::to_owned);
-        set(&[ContainerOption::Devices(vec![HostDevice { source, target, permissions }])], &stack(), &mut body);
+        set(&[ContainerOption::Devices(vec![HostDevice { source, target, permissions }])], &stack(), "", &mut body);
         let devices = body.host_config.and_then(|host| host.devices).unwrap();
         assert_eq!((devices.len(), devices.first()), (2, Some(&render)));
     }

@@ -169,10 +169,15 @@ pub(super) fn beside(argv: &[String], found: &Found, mounts: Option<&File>) -> R
 
 /// How a command ended that found something wrong, with its last words. Unnamed it would read as the workload's end.
 pub(super) fn failed(how: &str, said: &[u8]) -> String {
+    with_last_line(&format!("health check {how}"), said)
+}
+
+/// A message about a command, followed by the last line of that command's output.
+pub(super) fn with_last_line(message: &str, said: &[u8]) -> String {
     let text = String::from_utf8_lossy(said);
     match text.lines().rev().find(|line| !line.trim().is_empty()) {
-        Some(line) => format!("health check {how}: {}", line.trim()),
-        None => format!("health check {how}"),
+        Some(line) => format!("{message}: {}", line.trim()),
+        None => message.to_owned(),
     }
 }
 

@@ -4,8 +4,8 @@
 //! Never: a container that does not start for want of this. Where the engine cannot have the file, it is told the servers themselves.
 
 use std::ffi::CStr;
-use std::fs::File;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
@@ -14,9 +14,10 @@ use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, ContainerCreateResponse, Mount, MountType};
 use bollard::query_parameters::CreateContainerOptionsBuilder;
 use dunlin_core::face::StartSpec;
-use dunlin_gossip::model::{AllocId, StackName};
+use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use nix::errno::Errno;
 
+use super::dns::DnsSettings;
 use super::docker::{Engine, call, status};
 use super::runner::blocking;
 use crate::keep::mounts;
@@ -25,6 +26,8 @@ use crate::resolvers::ResolvConf;
 
 /// The label that engines give to what is mounted with `z`. They offer that only in the form in which they make up what is missing.
 const SHARED: &CStr = c"system_u:object_r:container_file_t:s0";
+/// A copy of the file as this node last wrote it. A container that has changed its file since keeps its own version.
+const LAST_WRITTEN: &str = "resolv.conf.written";
 
 impl Engine {
     /// Has the engine make a container that asks whom it shall.
@@ -36,12 +39,25 @@ impl Engine {
         mut body: ContainerCreateBody,
     ) -> Result<ContainerCreateResponse, Error> {
         let options = || Some(CreateContainerOptionsBuilder::default().name(name).build());
-        if let Some(names) = self.resolvers.of_container(&spec.replica.service.stack) {
+        let own = spec.workload.options();
+        let settings = DnsSettings::of(own);
+        // A container in a peer's network namespace gets the peer's file from the engine.
+        if own.iter().any(|option| matches!(option, ContainerOption::NetworkOf(_))) {
+            return call(docker.create_container(options(), body)).await;
+        }
+        // On the host's network the server cannot tell a container by its address.
+        let asks_this_node = !own.contains(&ContainerOption::NoNetwork)
+            && (settings.servers.is_empty() || !spec.workload.is_on_host_network());
+        settings.pass_to_engine(body.host_config.get_or_insert_default());
+        if let Some(names) = self.resolvers.of_container(&spec.replica.service.stack).filter(|_| asks_this_node) {
+            let names = settings.apply(names);
             match self.write(spec, names.to_string()).await {
                 Ok(file) => {
                     let mut mounting = body.clone();
                     let host = mounting.host_config.get_or_insert_default();
-                    host.mounts.get_or_insert_default().push(in_place(&file, RESOLV_CONF));
+                    // Writable, as the engine's own file is: VPN clients put their resolver there.
+                    let read_only = Some(own.contains(&ContainerOption::ReadOnly));
+                    host.mounts.get_or_insert_default().push(Mount { read_only, ..in_place(&file, RESOLV_CONF) });
                     let made = call(docker.create_container(options(), mounting)).await;
                     // It sees other files than this agent, or its author mounts one there.
                     if !made.as_ref().is_err_and(|error| matches!(status(error), Some(400 | 500))) {
@@ -64,7 +80,7 @@ impl Engine {
         let (place, alloc, attempt) = (self.place.clone(), spec.alloc, spec.attempt);
         let write = move || {
             let dir = place.make(alloc, attempt)?;
-            mounts::write(&dir, &text)?;
+            write_and_remember(&dir, &text)?;
             let file = dir.join(mounts::OWN);
             share(&file)?;
             Ok(file)
@@ -74,11 +90,18 @@ impl Engine {
 
     /// Tells a container that runs of a name server that was found since its start. If another node's is silent now, it still is the
     /// best that there is.
-    pub(super) async fn tell_servers(&self, alloc: AllocId, attempt: u32, stack: &StackName) {
+    pub(super) async fn tell_servers(
+        &self,
+        alloc: AllocId,
+        attempt: u32,
+        stack: &StackName,
+        options: &[ContainerOption],
+    ) {
         let names = self.resolvers.of_container(stack).filter(|names| names.servers.len() > 1);
+        let names = names.map(|names| DnsSettings::of(options).apply(names));
         let (Some(names), dir) = (names, self.place.attempt(alloc, attempt)) else { return };
-        let write = move || match dir.join(mounts::OWN).exists() {
-            true => mounts::write(&dir, &names.to_string()),
+        let write = move || match dir.join(mounts::OWN).exists() && !is_changed_by_container(&dir)? {
+            true => write_and_remember(&dir, &names.to_string()),
             false => Ok(()),
         };
         if let Err(error) = blocking(write).await {
@@ -93,6 +116,20 @@ impl Engine {
             tracing::warn!(%alloc, %error, "its files could not be removed");
         }
     }
+}
+
+fn write_and_remember(dir: &Path, text: &str) -> io::Result<()> {
+    mounts::write(dir, text)?;
+    fs::write(dir.join(LAST_WRITTEN), text)
+}
+
+fn is_changed_by_container(dir: &Path) -> io::Result<bool> {
+    // An older agent kept no copy, and mounted the file read-only.
+    let Ok(written) = fs::read(dir.join(LAST_WRITTEN)) else { return Ok(false) };
+    // The file is padded with blanks, and the container decides how long it is.
+    let mut current = Vec::new();
+    File::open(dir.join(mounts::OWN))?.take(written.len() as u64 + 4_096).read_to_end(&mut current)?;
+    Ok(current.trim_ascii_end() != written.trim_ascii_end())
 }
 
 /// A file of this agent at a place of a container, whatever is there. Unlike the older form of a mount it is refused if the engine

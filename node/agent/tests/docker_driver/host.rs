@@ -158,6 +158,7 @@ impl Host {
             pids_limit: 0,
             devices: Vec::new(),
             data: BTreeSet::new(),
+            peers: BTreeMap::new(),
             stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },
             may_be_done: true,
             lease: None,

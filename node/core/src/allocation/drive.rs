@@ -14,13 +14,12 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
 use super::env::{device_numbers, environment};
-use super::probe::Opinion;
 use super::restart::Verdict;
 use super::state::{Cue, Next, next};
 use super::{Claimed, Health, LAZY, Own, choose_ports};
 use crate::engine::Node;
 use crate::face::{
-    DriverCommand, DriverEvent, EventKind, Exit, Output, Outputs, ProbeOutcome, StartFailure, StartSpec, Trial,
+    DriverCommand, DriverEvent, EventKind, Exit, Output, Outputs, ProbeOutcome, StartFailure, StartSpec,
 };
 use crate::view::{held, offered};
 
@@ -200,37 +199,8 @@ impl Node {
         }
         let level = if exit.is_success() { NoticeLevel::Info } else { NoticeLevel::Warn };
         self.log.replica(level, EventKind::Allocation, self.me, &replica, text);
+        self.mark_users_of(&replica.service);
         self.try_start(id, now, out);
-    }
-
-    /// A health check has ended. One that was on its way when its run was told to end changes nothing any more.
-    pub(super) fn on_probed(&mut self, id: AllocId, token: u64, outcome: &ProbeOutcome, now: Instant, wall: Wall) {
-        let Some(own) = self.owned.map.get_mut(&id).filter(|own| !own.killing) else { return };
-        let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
-        let Some(health) = own.health.as_mut() else { return };
-        let opinion = health.answer(token, *outcome == ProbeOutcome::Passed, check, now);
-        match opinion {
-            Opinion::Same => {}
-            Opinion::Healthy => {
-                if own.step(Cue::Pass) {
-                    own.ready(now);
-                    own.unhealthy_since = None;
-                    self.touched(id, now, true);
-                }
-            }
-            Opinion::Unhealthy => {
-                if own.step(Cue::Fail) {
-                    own.record.ready = false;
-                    if let ProbeOutcome::Failed(why) = outcome {
-                        own.record.detail = shorten(why);
-                    }
-                    own.unhealthy_since = Some(now);
-                    let text = own.record.detail.clone();
-                    self.touched(id, now, true);
-                    self.hold_against_rollout(id, &text, now, wall);
-                }
-            }
-        }
     }
 
     /// What is due of our allocations.
@@ -286,26 +256,6 @@ impl Node {
         }
     }
 
-    fn ask_health(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.killing || !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
-            return;
-        }
-        let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
-        let Some(health) = own.health.as_mut() else { return };
-        let token = self.owned.tokens;
-        if !health.ask(token, check, now) {
-            return;
-        }
-        self.owned.tokens += 1;
-        let endpoint = own.record.endpoint.as_ref();
-        let address = endpoint.map_or(self.config.header.service_address, |e| e.instance.unwrap_or(e.node));
-        let ports = own.record.ports.clone();
-        let (probe, timeout) = (check.probe.clone(), check.timeout);
-        let trial = Box::new(Trial { probe, ports, address, timeout });
-        out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
-    }
-
     /// Claims up to this persist request are on disk: what they claim may start. What has ended is over for its driver
     /// too: before that the next agent would begin it again.
     pub(crate) fn claims_durable(&mut self, upto: PersistSeq, now: Instant, out: &mut Outputs) {
@@ -340,11 +290,16 @@ impl Node {
             self.owned.strays.is_empty() && self.owned.leaves_free(id) && offered(&self.config.header).holds(&sum)
         };
         let may_start = (!own.is_leased() || self.lease_of(id, now).is_some()) && has_room();
+        let peers = self.owned.select_peers(own).filter(|_| may_start);
+        if peers.is_none() && self.owned.lost_peer(own).is_some() {
+            self.schedule.mark(own.record.replica.clone());
+        }
         let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if !may_start {
+        let Some(peers) = peers else {
             own.start_at = now + LAZY;
             return;
-        }
+        };
+        own.joined = peers;
         own.step(Cue::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;
@@ -374,6 +329,7 @@ impl Node {
             pids_limit: spec.demand().pids_limit,
             devices: device_numbers(&own.record, &self.config.header),
             data: self.data_here(&own.record.replica, spec),
+            peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
             stop: spec.stop.clone(),
             may_be_done: service.mode.job().is_some() || spec.restart.condition != RestartCondition::Any,
             lease,
@@ -436,6 +392,7 @@ impl Node {
         }
         self.mark_leaving(&own.record.replica.service, now);
         self.release_followers(Some(&own.record.replica.service));
+        self.mark_users_of(&own.record.replica.service);
         self.lease_over(&own.record.replica);
         self.schedule.mark(own.record.replica);
         self.schedule.sweep(now);
@@ -462,7 +419,7 @@ impl Own {
         }
     }
 
-    fn ready(&mut self, now: Instant) {
+    pub(super) fn ready(&mut self, now: Instant) {
         self.ready_at.get_or_insert(now);
         self.record.ready = true;
         self.record.ready_once = true;

@@ -44,6 +44,10 @@ pub(crate) fn environment(
         let comma = if text.is_empty() { "" } else { "," };
         text.push_str(&alloc::format!("{comma}{number}"));
     }
+    if spec.workload.has_engine_gpus() {
+        // The claim's GPUs only say that the node has some. The engine selects those of the container.
+        numbers.remove("gpu");
+    }
     for (kind, numbers) in numbers {
         let upper = kind.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' });
         env.insert("DUNLIN_DEVICE_".chars().chain(upper).collect(), numbers.clone());

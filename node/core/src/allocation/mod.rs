@@ -3,16 +3,19 @@
 //! An [`Own`] is the one authority on an allocation of this node; the world's view of it and its record follow. `drive` turns
 //! driver events and timers into steps of the table in `state`.
 
+mod checks;
 pub(crate) mod drive;
 mod env;
 mod fetch;
 pub(crate) mod learn;
 mod linger;
+mod peers;
 mod port;
 mod probe;
 mod publish;
 mod reach;
 mod restart;
+mod shed;
 pub(crate) mod state;
 mod stray;
 mod stuck;
@@ -38,6 +41,7 @@ use crate::view::held;
 
 pub(crate) use fetch::Fetch;
 pub(crate) use learn::Learning;
+use peers::Joined;
 pub use port::choose as choose_ports;
 pub(crate) use probe::Health;
 pub(crate) use reach::Listening;
@@ -108,6 +112,8 @@ pub(crate) struct Own {
     pub(crate) code: Option<i32>,
     /// Dynamic ports that strangers were found to hold.
     pub(crate) avoid: BTreeSet<u16>,
+    /// The runs of peers that its current run has joined.
+    pub(crate) joined: Joined,
     /// What was seen of its use.
     pub(crate) learning: Learning,
 }
@@ -141,6 +147,7 @@ impl Own {
             overdue: false,
             code: None,
             avoid: BTreeSet::new(),
+            joined: Joined::new(),
             learning: Learning::default(),
         }
     }

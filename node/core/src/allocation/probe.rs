@@ -63,17 +63,29 @@ impl Health {
         self.asked.filter(|(_, deadline)| now >= *deadline).map(|(token, _)| token)
     }
 
-    /// A result came.
-    pub(crate) fn answer(&mut self, token: u64, passed: bool, check: &HealthCheck, now: Instant) -> Opinion {
+    /// A result came. During the start period, `start_interval` is the longest pause before the next probe.
+    pub(crate) fn answer(
+        &mut self,
+        token: u64,
+        passed: bool,
+        (check, start_interval): (&HealthCheck, Option<Duration>),
+        now: Instant,
+    ) -> Opinion {
         if self.asked.is_none_or(|(asked, _)| asked != token) {
             return Opinion::Same;
         }
         self.asked = None;
         let interval = check.interval.max(MIN_INTERVAL);
         let quick = self.well != Some(true);
-        self.next = now + if quick { self.pause.min(interval) } else { interval };
+        let longest = start_interval.filter(|_| self.is_starting(check, now)).unwrap_or(interval).max(MIN_INTERVAL);
+        self.next = now + if quick { self.pause.min(longest) } else { interval };
         self.pause = self.pause.saturating_mul(2).min(interval);
         if passed { self.pass(now + interval) } else { self.fail(check, interval, now) }
+    }
+
+    /// True during the start period, until the first verdict.
+    fn is_starting(&self, check: &HealthCheck, now: Instant) -> bool {
+        self.well.is_none() && now.since(self.started) < check.start_period
     }
 
     fn pass(&mut self, next: Instant) -> Opinion {
@@ -91,7 +103,7 @@ impl Health {
 
     fn fail(&mut self, check: &HealthCheck, interval: Duration, now: Instant) -> Opinion {
         self.passes = 0;
-        let starting = self.well.is_none() && now.since(self.started) < check.start_period;
+        let starting = self.is_starting(check, now);
         let counts = self.well == Some(true) || now.since(self.counted) >= interval;
         if starting || !counts {
             return Opinion::Same;
@@ -125,7 +137,7 @@ mod tests {
     fn probe(health: &mut Health, passed: bool) -> (Opinion, Instant) {
         let at = health.due();
         assert!(health.ask(at.as_nanos(), &check(), at));
-        (health.answer(at.as_nanos(), passed, &check(), at), at)
+        (health.answer(at.as_nanos(), passed, (&check(), None), at), at)
     }
 
     #[test]
@@ -134,6 +146,20 @@ mod tests {
         assert_eq!(probe(&mut health, false), (Opinion::Same, Instant::ZERO));
         assert_eq!(probe(&mut health, true), (Opinion::Healthy, Instant::from_millis(50)));
         assert_eq!(health.due(), Instant::from_millis(10_050));
+    }
+
+    #[test]
+    fn start_interval_bounds_the_pauses_during_the_start_period_only() {
+        let check = HealthCheck { start_period: Duration::from_secs(60), ..check() };
+        let mut health = Health::begin(Instant::ZERO, false);
+        let mut pause_after_failure = |at: Instant| {
+            assert!(health.ask(1, &check, at));
+            health.answer(1, false, (&check, Some(Duration::from_secs(1))), at);
+            health.due().since(at)
+        };
+        let longest = (0..60).map(|second| pause_after_failure(Instant::from_millis(second * 1_000))).max();
+        assert_eq!(longest, Some(Duration::from_secs(1)));
+        assert_eq!(pause_after_failure(Instant::from_millis(60_000)), check.interval);
     }
 
     #[test]
@@ -160,7 +186,7 @@ mod tests {
     fn an_answer_to_another_question_is_ignored() {
         let mut health = Health::begin(Instant::ZERO, false);
         assert!(health.ask(1, &check(), Instant::ZERO));
-        assert_eq!(health.answer(2, true, &check(), Instant::ZERO), Opinion::Same);
+        assert_eq!(health.answer(2, true, (&check(), None), Instant::ZERO), Opinion::Same);
         assert_eq!(health.overdue(Instant::from_millis(1_500)), Some(1));
     }
 }

@@ -11,7 +11,7 @@ use core::net::IpAddr;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, DriverKind, Probe, PublishedPort, ReplicaKey, Resources, StopPolicy, VolumeName, Workload,
+    AllocId, DriverKind, Probe, PublishedPort, ReplicaKey, Resources, ServiceName, StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant};
 
@@ -110,6 +110,8 @@ pub struct StartSpec {
     pub devices: Vec<(String, u32)>,
     /// Volumes that have been in use on this node: it must not start with one that was made anew.
     pub data: BTreeSet<VolumeName>,
+    /// The allocations on this node whose namespaces or volumes it uses, by their service.
+    pub peers: BTreeMap<ServiceName, AllocId>,
     /// How it will be stopped, should its keeper have to.
     pub stop: StopPolicy,
     /// Exit code 0 ends it for good: one that ended so as its engine went down must not count. Otherwise that code

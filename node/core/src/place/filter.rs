@@ -330,7 +330,7 @@ pub(super) fn lacks(spec: &ServiceSpec, candidate: &Candidate<'_>, room: &Room, 
 #[must_use]
 pub fn request_text(request: &DeviceRequest) -> String {
     let DeviceRequest { kind, models, count, milli } = request;
-    let part = if *milli >= WHOLE { String::new() } else { alloc::format!(" x 0.{milli:03}") };
+    let part = if *milli >= WHOLE || *milli == 0 { String::new() } else { alloc::format!(" x 0.{milli:03}") };
     let models = if models.is_empty() { String::new() } else { alloc::format!(" ({})", models.join(" or ")) };
     alloc::format!("{count}{part} {kind}{models}")
 }

@@ -290,7 +290,8 @@ impl<'a> Ground<'a> {
         let company = has_rules.then(|| self.company(waiting, field, at));
         let has_ranges = !spec.demand().ranges.is_empty();
         let has_ports = has_ranges || spec.ports.iter().any(|p| p.published.is_some());
-        let has_data = spec.constraints.iter().any(|constraint| constraint.data().is_some());
+        let has_data =
+            spec.constraints.iter().any(|constraint| constraint.data().is_some()) || self.homes.follows_users(key);
         self.kinds.push(Kind { field, demand, service: (key, service), company, has_ports, has_data });
         self.known.insert(address, at);
         at

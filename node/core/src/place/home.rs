@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ReplicaKey, ServiceSpec, Slot, VolumeName};
+use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceSpec, Slot, VolumeName};
 
 use super::filter::Misfit;
 
@@ -28,26 +28,49 @@ pub(crate) fn elsewhere(
     data(replica, spec).find_map(other)
 }
 
+/// Why a peer cannot be on a node: the first of these volumes that has a home has it on another node.
+pub(crate) fn first_home_elsewhere(
+    volumes: &[VolumeName],
+    node: NodeId,
+    home: impl Fn(&VolumeName) -> Option<NodeId>,
+) -> Option<Misfit> {
+    let (volume, home) = volumes.iter().find_map(|volume| Some((volume, home(volume)?)))?;
+    (home != node).then(|| Misfit::DataElsewhere(volume.clone(), home))
+}
+
 /// The homes of volumes, those included that follow from others, and those that come with what a plan gives away.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Homes {
     at: BTreeMap<VolumeName, NodeId>,
     /// What some service mounts together.
     tied: Vec<Vec<VolumeName>>,
+    /// For each peer without data of its own, the volumes of the services that use it.
+    of_users: BTreeMap<ServiceKey, Vec<VolumeName>>,
 }
 
 impl Homes {
-    pub(super) const NONE: Self = Self { at: BTreeMap::new(), tied: Vec::new() };
+    pub(super) const NONE: Self = Self { at: BTreeMap::new(), tied: Vec::new(), of_users: BTreeMap::new() };
 
     pub(crate) fn new(at: BTreeMap<VolumeName, NodeId>, tied: Vec<Vec<VolumeName>>) -> Self {
-        let mut homes = Self { at, tied };
+        let mut homes = Self { at, tied, ..Self::NONE };
         homes.spread();
         homes
     }
 
+    /// Also keeps each of these peers where the given volumes of its users are.
+    pub(crate) fn with_peers(self, of_users: BTreeMap<ServiceKey, Vec<VolumeName>>) -> Self {
+        Self { of_users, ..self }
+    }
+
+    /// True for a peer that has to be where the data of its users is.
+    pub(super) fn follows_users(&self, peer: &ServiceKey) -> bool {
+        self.of_users.contains_key(peer)
+    }
+
     /// Why a replica cannot be on a node, if its data is on another.
     pub(crate) fn elsewhere(&self, of: (&ReplicaKey, &ServiceSpec), node: NodeId) -> Option<Misfit> {
-        elsewhere(of, node, |volume| self.at.get(volume).copied())
+        let home = |volume: &VolumeName| self.at.get(volume).copied();
+        elsewhere(of, node, home).or_else(|| first_home_elsewhere(self.of_users.get(&of.0.service)?, node, home))
     }
 
     /// A replica goes to a node: what it mounts and had no home has it there from then on.

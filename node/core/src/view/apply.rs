@@ -305,6 +305,11 @@ impl View {
         } else {
             self.particular.remove(service);
         }
+        if spec.is_some_and(|spec| spec.workload.peers().next().is_some()) {
+            self.with_peers.insert(service.clone());
+        } else {
+            self.with_peers.remove(service);
+        }
     }
 
     /// The services with rules about who else is there that must hold, and what they say.

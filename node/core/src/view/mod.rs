@@ -10,6 +10,7 @@ mod dependency;
 mod job;
 mod node;
 mod orders;
+mod peers;
 mod refusal;
 mod rollout;
 mod volume;
@@ -83,6 +84,8 @@ pub struct View {
     services: BTreeMap<ServiceKey, InForce>,
     /// Those with rules about who else is there, and those that mount volumes.
     particular: BTreeSet<ServiceKey>,
+    /// The services that use the namespaces or volumes of another service.
+    with_peers: BTreeSet<ServiceKey>,
     /// Those that go after others, and that nobody is known to have begun as they are in force; true once anybody may.
     followers: BTreeMap<ServiceKey, bool>,
     nodes: Paged<NodeId, Known>,
@@ -124,6 +127,7 @@ impl View {
             waves: wave::Waves::default(),
             services: BTreeMap::new(),
             particular: BTreeSet::new(),
+            with_peers: BTreeSet::new(),
             followers: BTreeMap::new(),
             nodes: Paged::new(),
             absent: BTreeSet::new(),

@@ -35,7 +35,17 @@ impl View {
     pub(crate) fn homes(&self) -> Homes {
         let at = self.volumes.iter().map(|(volume, home)| (volume.clone(), home.node)).collect();
         let tied = self.mounts().filter(|(_, force, volumes)| volumes.len() > 1 && !force.service.mode.is_global());
-        Homes::new(at, tied.map(|(.., volumes)| volumes).collect())
+        let mut tied: Vec<Vec<VolumeName>> = tied.map(|(.., volumes)| volumes).collect();
+        let mut of_users = self.data_of_users();
+        // A peer with data of its own stays with that. Volumes without a home follow the others of the group.
+        of_users.retain(|peer, volumes| {
+            let own = self.services.get(peer).into_iter().flat_map(|force| force.service.spec.data(&peer.stack));
+            let group: Vec<VolumeName> = own.chain(volumes.iter().cloned()).collect();
+            let has_own = group.len() > volumes.len();
+            tied.push(group);
+            !has_own
+        });
+        Homes::new(at, tied).with_peers(of_users)
     }
 
     /// Why a replica cannot be on a node, if its data is on another.

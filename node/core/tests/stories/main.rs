@@ -14,6 +14,7 @@ mod jobs;
 mod learning;
 mod naming;
 mod orders;
+mod peers;
 mod placing;
 mod removal;
 mod restarts;

@@ -1,0 +1,179 @@
+//! Upstream resolvers of single clients: a container with `dns` in its Compose file has its own.
+//!
+//! The zone is answered alike for all clients. Only names outside it go to a client's own resolvers, through a
+//! forwarder and a cache of its own.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use dunlin_gossip::rng::Seed;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+
+use crate::forward::{Forwarder, Way};
+use crate::reply::{Asker, Shared};
+use crate::resolver::Upstream;
+use crate::tally::Tally;
+
+/// How long a query waits for an expected client's address: less than the second after which workloads retry.
+const MAX_DELAY: Duration = Duration::from_millis(700);
+/// Queries that wait so at a time. Further ones go to the default resolvers at once.
+const MAX_DELAYED: usize = 256;
+
+/// The table of clients that have their own resolvers. The server reads it, and the container driver fills it.
+#[derive(Debug)]
+pub struct ClientUpstreams {
+    routes: ArcSwap<BTreeMap<IpAddr, Arc<Route>>>,
+    /// How many clients are starting whose addresses are not known yet.
+    expected: watch::Sender<usize>,
+    /// The runtime of the first caller. The server's UDP threads have none.
+    runtime: OnceLock<Handle>,
+}
+
+struct Route {
+    servers: Vec<SocketAddr>,
+    /// Started with the first query.
+    forwarder: OnceLock<Arc<Forwarder>>,
+}
+
+impl std::fmt::Debug for Route {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.servers.fmt(f)
+    }
+}
+
+/// A client that is starting. While this value exists, queries from unknown clients are delayed: an engine reports a
+/// container's address only after the container has started, and may have sent its first query.
+#[derive(Debug)]
+pub struct ExpectedClient(Arc<ClientUpstreams>);
+
+/// A client's entry in the table. Dropping it removes the entry.
+#[derive(Debug)]
+pub struct ClientEntry {
+    table: Arc<ClientUpstreams>,
+    client: IpAddr,
+    route: Arc<Route>,
+}
+
+impl Default for ClientUpstreams {
+    fn default() -> Self {
+        Self { routes: ArcSwap::default(), expected: watch::Sender::new(0), runtime: OnceLock::new() }
+    }
+}
+
+impl ClientUpstreams {
+    /// Announces a client whose address is not known yet. Needs a tokio runtime.
+    #[must_use]
+    pub fn expect_client(self: &Arc<Self>) -> ExpectedClient {
+        self.runtime.get_or_init(Handle::current);
+        self.expected.send_modify(|count| *count += 1);
+        ExpectedClient(Arc::clone(self))
+    }
+
+    /// The resolvers of a client, if it has its own.
+    #[must_use]
+    pub fn servers_of(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
+        self.route(client).map(|route| route.servers.clone())
+    }
+
+    fn route(&self, client: IpAddr) -> Option<Arc<Route>> {
+        self.routes.load().get(&client.to_canonical()).cloned()
+    }
+
+    fn may_be_expected(&self, client: IpAddr) -> bool {
+        *self.expected.borrow() > 0 && self.route(client).is_none()
+    }
+}
+
+impl ExpectedClient {
+    /// Enters the client's address and resolvers into the table.
+    #[must_use]
+    pub fn register(self, client: IpAddr, servers: Vec<SocketAddr>) -> ClientEntry {
+        let route = Arc::new(Route { servers, forwarder: OnceLock::new() });
+        self.0.routes.rcu(|routes| {
+            let mut routes = BTreeMap::clone(routes);
+            routes.insert(client, Arc::clone(&route));
+            routes
+        });
+        ClientEntry { table: Arc::clone(&self.0), client, route }
+    }
+}
+
+impl Drop for ExpectedClient {
+    fn drop(&mut self) {
+        self.0.expected.send_modify(|count| *count = count.saturating_sub(1));
+    }
+}
+
+impl Drop for ClientEntry {
+    fn drop(&mut self) {
+        self.table.routes.rcu(|routes| {
+            let mut routes = BTreeMap::clone(routes);
+            // The engine may have given the address to another container already.
+            routes.retain(|client, route| *client != self.client || !Arc::ptr_eq(route, &self.route));
+            routes
+        });
+    }
+}
+
+/// The server's side of the table: selects the forwarder for a client.
+pub(crate) struct Clients {
+    table: Arc<ClientUpstreams>,
+    seed: Seed,
+    tally: Arc<Tally>,
+    /// Forwarders started so far. Each draws its query ids from its own seed.
+    started: AtomicU64,
+    delayed: Arc<Semaphore>,
+}
+
+impl Clients {
+    pub(crate) fn new(table: Arc<ClientUpstreams>, seed: Seed, tally: Arc<Tally>) -> Self {
+        Self { table, seed, tally, started: AtomicU64::new(0), delayed: Arc::new(Semaphore::new(MAX_DELAYED)) }
+    }
+
+    fn forwarder(&self, client: IpAddr) -> Option<Arc<Forwarder>> {
+        let (route, runtime) = (self.table.route(client)?, self.table.runtime.get()?);
+        let start = || {
+            let _in_runtime = runtime.enter();
+            let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address };
+            let upstreams: Vec<Upstream> = route.servers.iter().map(upstream).collect();
+            let seed = self.seed.nth(self.started.fetch_add(1, Ordering::Relaxed));
+            Forwarder::start(&upstreams, seed, Arc::clone(&self.tally))
+        };
+        Some(Arc::clone(route.forwarder.get_or_init(start)))
+    }
+}
+
+impl Shared {
+    /// True if the server has resolvers for this client's names outside the zone.
+    pub(crate) fn forwards_for(&self, client: IpAddr) -> bool {
+        self.forwarder.get().is_some() || self.clients.table.route(client).is_some()
+    }
+
+    /// Passes a query to its client's own resolvers, or to the default ones.
+    pub(crate) fn forward(self: &Arc<Self>, asker: Asker, way: Way) {
+        let Clients { table, delayed, .. } = &self.clients;
+        let turn = table.may_be_expected(asker.address).then(|| Arc::clone(delayed).try_acquire_owned().ok());
+        let Some((turn, runtime)) = turn.flatten().zip(table.runtime.get()) else {
+            return self.forward_now(asker, way);
+        };
+        let (shared, mut expected) = (Arc::clone(self), table.expected.subscribe());
+        runtime.spawn(async move {
+            let is_settled = |count: &usize| *count == 0 || shared.clients.table.route(asker.address).is_some();
+            drop(tokio::time::timeout(MAX_DELAY, expected.wait_for(is_settled)).await);
+            shared.forward_now(asker, way);
+            drop(turn);
+        });
+    }
+
+    fn forward_now(&self, asker: Asker, way: Way) {
+        let own = self.clients.forwarder(asker.address);
+        if let Some(forwarder) = own.as_ref().or_else(|| self.forwarder.get()) {
+            forwarder.ask(asker, way);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! `dns`, `dns_search` and `dns_opt` of a container.
+//!
+//! A container with `dns` still asks this node, so that service names resolve. The node's server knows the container by
+//! its address and forwards all other names to the servers of the Compose file.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use bollard::models::HostConfig;
+use bollard::query_parameters::InspectContainerOptions;
+use dunlin_dns::{ClientEntry, ExpectedClient};
+use dunlin_gossip::model::ContainerOption;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::docker::{AGAIN, Engine, call, status};
+use crate::resolvers::{PORT, ResolvConf};
+
+/// The resolver settings among a container's options.
+#[derive(Default, Debug)]
+pub(super) struct DnsSettings<'a> {
+    pub(super) servers: &'a [IpAddr],
+    search: &'a [String],
+    options: &'a [String],
+}
+
+impl<'a> DnsSettings<'a> {
+    pub(super) fn of(options: &'a [ContainerOption]) -> Self {
+        let mut settings = Self::default();
+        for option in options {
+            match option {
+                ContainerOption::DnsServers(servers) => settings.servers = servers,
+                ContainerOption::DnsSearch(search) => settings.search = search,
+                ContainerOption::DnsOptions(options) => settings.options = options,
+                _ => {}
+            }
+        }
+        settings
+    }
+
+    /// Adds the settings to the node's own configuration.
+    pub(super) fn apply(&self, mut conf: ResolvConf) -> ResolvConf {
+        if !self.servers.is_empty() {
+            // Another node does not know this container, and would forward to its own resolvers.
+            conf.servers.truncate(1);
+        }
+        // Docker reads a dot as "no search domain".
+        conf.search.extend(self.search.iter().filter(|domain| *domain != ".").cloned());
+        // Of two options with one name glibc takes the last and musl the first.
+        let name = |option: &str| option.split(':').next().map(str::to_owned);
+        conf.options.retain(|default| self.options.iter().all(|own| name(own) != name(default)));
+        conf.options.extend_from_slice(self.options);
+        conf
+    }
+
+    /// Leaves the settings to the engine, for a container that does not ask this node.
+    pub(super) fn pass_to_engine(&self, host: &mut HostConfig) {
+        let some = |texts: Vec<String>| (!texts.is_empty()).then_some(texts);
+        host.dns = some(self.servers.iter().map(ToString::to_string).collect());
+        host.dns_search = some(self.search.to_vec());
+        host.dns_options = some(self.options.to_vec());
+    }
+}
+
+/// A container's entry in the DNS server's table, or the task that is making it. Dropping this removes both.
+pub(super) type Registration = JoinSet<Option<ClientEntry>>;
+
+impl Engine {
+    /// Tells the DNS server to expect a container, if that has name servers of its own.
+    pub(super) fn expect_dns_client(&self, options: &[ContainerOption]) -> Option<ExpectedClient> {
+        (!DnsSettings::of(options).servers.is_empty()).then(|| self.resolvers.clients().expect_client())
+    }
+
+    /// Registers a running container's name servers with the DNS server, as soon as the engine reports its address.
+    pub(super) fn register_dns_client(
+        self: &Arc<Self>,
+        id: &str,
+        options: &[ContainerOption],
+        expected: Option<ExpectedClient>,
+    ) -> Registration {
+        let mut registration = Registration::new();
+        if let Some(expected) = expected {
+            let (engine, id, servers) = (Arc::clone(self), id.to_owned(), DnsSettings::of(options).servers.to_vec());
+            registration.spawn(async move {
+                let address = engine.address_of(&id).await?;
+                // A loopback address means a server in the container itself.
+                let reach = |server: IpAddr| SocketAddr::new(if server.is_loopback() { address } else { server }, PORT);
+                Some(expected.register(address, servers.into_iter().map(reach).collect()))
+            });
+        }
+        registration
+    }
+
+    /// A container's IPv4 address. None if it has ended, or has no network of its own.
+    async fn address_of(&self, id: &str) -> Option<IpAddr> {
+        loop {
+            if let Ok(docker) = self.client() {
+                match call(docker.inspect_container(id, None::<InspectContainerOptions>)).await {
+                    Ok(container) => {
+                        let networks = container.network_settings?.networks?;
+                        return networks.into_values().find_map(|network| network.ip_address?.parse().ok());
+                    }
+                    Err(error) if status(&error) == Some(404) => return None,
+                    Err(_) => {}
+                }
+            }
+            sleep(AGAIN).await;
+        }
+    }
+}

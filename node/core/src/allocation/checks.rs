@@ -1,0 +1,66 @@
+//! Sends the health checks of own allocations to the driver, and acts on their results.
+
+use alloc::boxed::Box;
+
+use dunlin_gossip::model::{AllocId, Phase};
+use dunlin_gossip::time::{Instant, Wall};
+
+use super::drive::shorten;
+use super::probe::Opinion;
+use super::state::Cue;
+use crate::engine::Node;
+use crate::face::{DriverCommand, Output, Outputs, ProbeOutcome, Trial};
+
+impl Node {
+    /// A health check has ended. One that was on its way when its run was told to end changes nothing any more.
+    pub(super) fn on_probed(&mut self, id: AllocId, token: u64, outcome: &ProbeOutcome, now: Instant, wall: Wall) {
+        let Some(own) = self.owned.map.get_mut(&id).filter(|own| !own.killing) else { return };
+        let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
+        let start_interval = own.spec().and_then(|spec| spec.workload.start_interval());
+        let Some(health) = own.health.as_mut() else { return };
+        let opinion = health.answer(token, *outcome == ProbeOutcome::Passed, (check, start_interval), now);
+        match opinion {
+            Opinion::Same => {}
+            Opinion::Healthy => {
+                if own.step(Cue::Pass) {
+                    own.ready(now);
+                    own.unhealthy_since = None;
+                    self.touched(id, now, true);
+                }
+            }
+            Opinion::Unhealthy => {
+                if own.step(Cue::Fail) {
+                    own.record.ready = false;
+                    if let ProbeOutcome::Failed(why) = outcome {
+                        own.record.detail = shorten(why);
+                    }
+                    own.unhealthy_since = Some(now);
+                    let text = own.record.detail.clone();
+                    self.touched(id, now, true);
+                    self.hold_against_rollout(id, &text, now, wall);
+                }
+            }
+        }
+    }
+
+    /// Sends a health check if one is due.
+    pub(super) fn ask_health(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if own.killing || !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
+            return;
+        }
+        let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
+        let Some(health) = own.health.as_mut() else { return };
+        let token = self.owned.tokens;
+        if !health.ask(token, check, now) {
+            return;
+        }
+        self.owned.tokens += 1;
+        let endpoint = own.record.endpoint.as_ref();
+        let address = endpoint.map_or(self.config.header.service_address, |e| e.instance.unwrap_or(e.node));
+        let ports = own.record.ports.clone();
+        let (probe, timeout) = (check.probe.clone(), check.timeout);
+        let trial = Box::new(Trial { probe, ports, address, timeout });
+        out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
+    }
+}

@@ -1,0 +1,102 @@
+//! Allocations that use the namespaces or volumes of a peer: a container of another service on the same node.
+//!
+//! A required affinity brings such an allocation to its peer's node. It starts once the peer can be joined. When the
+//! peer goes, the node gives the claim up, and placement finds the peer again, on this node or on another. The restart
+//! policy does not apply, and no rollout counts a failure: the allocation itself did nothing wrong.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, Shared};
+
+use super::{Own, Owned};
+use crate::engine::Node;
+
+/// The run of a peer that an allocation has joined.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PeerRun {
+    pub(crate) alloc: AllocId,
+    attempt: u32,
+}
+
+/// The joined runs, by the peer's service.
+pub(crate) type Joined = BTreeMap<ServiceName, PeerRun>;
+
+impl Own {
+    fn peers(&self) -> impl Iterator<Item = (&ServiceName, Shared)> {
+        self.spec().into_iter().flat_map(|spec| spec.workload.peers())
+    }
+
+    /// True if another container can start using this part of the allocation now.
+    fn offers(&self, shared: Shared) -> bool {
+        match (self.record.phase, shared) {
+            (Phase::Running | Phase::Healthy | Phase::Unhealthy, Shared::Namespace) => !self.killing,
+            (Phase::Running | Phase::Healthy | Phase::Unhealthy, Shared::Volumes) => true,
+            // The container of the last run keeps the volumes until the next run takes them over.
+            (Phase::Pending | Phase::Exited | Phase::Failed, Shared::Volumes) => self.record.endpoint.is_some(),
+            (Phase::Pending | Phase::Exited | Phase::Failed, Shared::Namespace)
+            | (Phase::Starting | Phase::Stopping, Shared::Namespace | Shared::Volumes) => false,
+        }
+    }
+
+    /// True if a container that uses this part of the allocation can go on. A peer that is stopping still counts: the
+    /// ports that it publishes may be served by that container.
+    fn still_offers(&self, shared: Shared) -> bool {
+        match shared {
+            Shared::Namespace => self.may_run() && self.record.phase != Phase::Starting,
+            Shared::Volumes => true,
+        }
+    }
+}
+
+impl Owned {
+    /// This node's allocations of a service in the same stack as `own`.
+    fn of_peer<'a>(&'a self, own: &'a Own, peer: &'a ServiceName) -> impl Iterator<Item = (AllocId, &'a Own)> {
+        let stack = &own.record.replica.service.stack;
+        let is_peer = move |key: &ServiceKey| key.service == *peer && key.stack == *stack;
+        self.map.iter().filter(move |(_, other)| is_peer(&other.record.replica.service)).map(|(id, other)| (*id, other))
+    }
+
+    /// Selects the runs that an allocation joins if it starts now. None while one of its peers cannot be joined.
+    pub(crate) fn select_peers(&self, own: &Own) -> Option<Joined> {
+        let select = |(peer, _): (&ServiceName, Shared)| {
+            let uses = || own.peers().filter(|(name, _)| *name == peer).map(|(_, shared)| shared);
+            let usable = self.of_peer(own, peer).filter(|(_, other)| uses().all(|shared| other.offers(shared)));
+            // Replicas with the same number pair up. During an update the newer claim is the one that stays.
+            let rank = |other: &Own| (other.record.replica.slot == own.record.replica.slot, other.record.epoch);
+            let (alloc, other) = usable.max_by_key(|(_, other)| rank(other))?;
+            Some((peer.clone(), PeerRun { alloc, attempt: other.attempt }))
+        };
+        own.peers().map(select).collect()
+    }
+
+    /// The first peer that a running allocation has lost, or that a pending one waits for in vain.
+    pub(crate) fn lost_peer<'a>(&'a self, own: &'a Own) -> Option<&'a ServiceName> {
+        let is_there = |peer: &ServiceName, shared: Shared| {
+            let mut others = self.of_peer(own, peer);
+            match own.record.phase {
+                Phase::Exited | Phase::Failed | Phase::Stopping => true,
+                Phase::Pending => others.any(|(_, other)| other.record.phase.is_live() || other.offers(shared)),
+                Phase::Starting | Phase::Running | Phase::Healthy | Phase::Unhealthy => others.any(|(id, other)| {
+                    let is_same_run = |run: &PeerRun| run.attempt == other.attempt || shared == Shared::Volumes;
+                    // After an agent restart it is unknown which run an allocation has joined.
+                    let is_joined = own.joined.get(peer).is_none_or(|run| run.alloc == id && is_same_run(run));
+                    is_joined && other.still_offers(shared)
+                }),
+            }
+        };
+        own.peers().find(|(peer, shared)| !is_there(peer, *shared)).map(|(peer, _)| peer)
+    }
+}
+
+impl Node {
+    /// Has the allocations judged again that use a service as their peer, after a run of that service has ended.
+    pub(super) fn mark_users_of(&mut self, peer: &ServiceKey) {
+        let is_user = |own: &&Own| {
+            own.peers().any(|(name, _)| *name == peer.service) && own.record.replica.service.stack == peer.stack
+        };
+        let users: Vec<ReplicaKey> =
+            self.owned.map.values().filter(is_user).map(|own| own.record.replica.clone()).collect();
+        users.into_iter().for_each(|replica| self.schedule.mark(replica));
+    }
+}

@@ -1,0 +1,56 @@
+//! Keeps a peer on the node where the services that use it have their data.
+//!
+//! A service follows its peer by affinity and cannot leave its data. A peer that moved to another node would leave the
+//! service without any node to run on.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Mode, ServiceKey, VolumeName};
+
+use super::View;
+use crate::place::Misfit;
+
+impl View {
+    /// For each peer with one replica, the volumes of the services that use it, directly or through other peers.
+    pub(crate) fn data_of_users(&self) -> BTreeMap<ServiceKey, Vec<VolumeName>> {
+        let mut found: BTreeMap<ServiceKey, Vec<VolumeName>> = BTreeMap::new();
+        for (user, force) in self.with_peers.iter().filter_map(|key| self.services.get_key_value(key)) {
+            if force.service.mode.is_global() {
+                continue;
+            }
+            let volumes: Vec<VolumeName> = force.service.spec.data(&user.stack).collect();
+            for peer in self.single_peers(user).into_iter().filter(|_| !volumes.is_empty()) {
+                found.entry(peer).or_default().extend(volumes.iter().cloned());
+            }
+        }
+        found
+    }
+
+    /// The peers of a service that have one replica, and their peers in turn.
+    pub(crate) fn single_peers(&self, user: &ServiceKey) -> BTreeSet<ServiceKey> {
+        let (mut found, mut open) = (BTreeSet::new(), Vec::from([user.clone()]));
+        while let Some(next) = open.pop() {
+            for (name, _) in self.services.get(&next).into_iter().flat_map(|force| force.service.spec.workload.peers())
+            {
+                let peer = ServiceKey { stack: user.stack.clone(), service: name.clone() };
+                let is_single = self.services.get(&peer).is_some_and(|force| force.service.mode == Mode::Replicated(1));
+                if is_single && found.insert(peer.clone()) {
+                    open.push(peer);
+                }
+            }
+        }
+        found
+    }
+
+    /// Why a peer without data of its own cannot stay on a node: a service that uses it has its data on another.
+    pub(crate) fn user_data_elsewhere(&self, peer: &ServiceKey, node: NodeId) -> Option<Misfit> {
+        let spec = &self.services.get(peer)?.service.spec;
+        if self.with_peers.is_empty() || spec.data(&peer.stack).next().is_some() {
+            return None;
+        }
+        let volumes = self.data_of_users().remove(peer)?;
+        crate::place::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
+    }
+}
