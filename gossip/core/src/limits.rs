@@ -14,8 +14,12 @@ pub const MAX_WORD: usize = MAX_PACKET - 64;
 pub const MAX_FRAME: usize = 256 * 1024;
 /// Largest record, envelope included.
 pub const MAX_RECORD: usize = 128 * 1024;
+/// Largest specification of a service, with its texts and files: its record has room for the rest.
+pub const MAX_SPEC: usize = 96 * 1024;
 /// Largest record key.
 pub const MAX_KEY: usize = 512;
+/// Longest path of a folder that has a home: the path is the key of its record.
+pub const MAX_FOLDER: usize = 500;
 /// Largest record that may ride on SWIM packets ("urgent and small").
 pub const MAX_RIDER: usize = 600;
 /// Concurrent values that one register keeps; the oldest by HLC are dropped beyond it, the same ones everywhere.
@@ -39,6 +43,7 @@ pub const MAX_SERVICES: usize = 1_000;
 
 const _: () = assert!(MAX_RIDER < MAX_PACKET);
 const _: () = assert!(MAX_RECORD + 1_024 < MAX_FRAME);
+const _: () = assert!(MAX_SPEC < MAX_RECORD && MAX_FOLDER < MAX_KEY);
 const _: () = assert!(MAX_FRAME < MAX_LINK_QUEUE);
 // A deploy writes of each service its value, its rollout and two revisions to go back to, and one manifest for all.
 const _: () = assert!(4 * MAX_SERVICES < MAX_BATCH);

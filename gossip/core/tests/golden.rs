@@ -262,6 +262,24 @@ fn what_a_container_has_at_its_paths_and_where_its_data_is() {
 }
 
 #[test]
+fn shipments_and_subpaths_keep_their_bytes() {
+    use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
+    let entry = |path: &str, kind| TreeEntry { path: path.to_owned(), kind, uid: 1, gid: 2, mode: 0o7 };
+    let tree = FileTree(vec![
+        entry("", EntryKind::Folder),
+        entry("a", EntryKind::File(FileBytes(vec![0xff, 0]))),
+        entry("b", EntryKind::Link("a".to_owned())),
+    ]);
+    let shipment = |purpose, tree| Shipment { source: "/s".to_owned(), purpose, tree };
+    golden(
+        &ContainerOption::Shipments(vec![shipment(Purpose::Copy, tree), shipment(Purpose::Seed, FileTree(vec![]))]),
+        "3902022f730003000101020701610002ff000102070162020161010207022f730100",
+    );
+    golden(&ContainerOption::Subpaths(BTreeMap::from([("/a".to_owned(), "b".to_owned())])), "3a01022f610162");
+    assert_eq!(format!("{:?}", FileBytes(b"hunter2".to_vec())), "7 bytes", "it may be a secret");
+}
+
+#[test]
 fn ways_to_another_revision() {
     let back = UpdatePolicy {
         parallelism: 2,

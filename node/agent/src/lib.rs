@@ -31,6 +31,7 @@ pub mod settings;
 pub mod setup;
 mod sight;
 mod start;
+pub mod storage;
 mod twins;
 mod watch;
 mod watchdog;

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use dunlin_core::Node;
 use dunlin_core::face::{Problem, ProblemKind};
 use dunlin_core::query::{self, ask, trust::Rostered};
+use dunlin_core::storage::Cluster;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{RevisionId, ServiceKey};
+use dunlin_gossip::model::{RevisionId, ServiceKey, StackName};
 use dunlin_gossip::wire::RecordId;
 use serde::Serialize;
 
@@ -50,11 +51,19 @@ pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Probl
     let bad = |text| Problem { kind: ProblemKind::BadRequest, text };
     match question {
         Question::Explain(replica) => ask::explain_at(node, &replica).map(|found| json(&found)).map_err(not_found),
-        Question::Plan { stack, services, policies } => {
-            ask::plan(view, voters, &stack, &services, &policies).map(|plan| json(&plan)).map_err(bad)
+        Question::Plan { stack, decided, policies } => {
+            let view = view.with_homes(&decided.homes);
+            let mut plan = ask::plan(&view, voters, &stack, &decided.services, &policies).map_err(bad)?;
+            plan.warnings.splice(..0, decided.notes.iter().map(ToString::to_string));
+            Ok(json(&plan))
         }
         Question::WhatIf(changes) => ask::suppose(view, voters, &changes).map(|supposed| json(&supposed)).map_err(bad),
     }
+}
+
+/// What the records say about data, and about a stack's last deploy.
+pub(crate) fn storage(node: &Node, stack: Option<&StackName>) -> Cluster {
+    Cluster::of(node.view(), stack)
 }
 
 /// A node's name: what it says of itself, else under which it was admitted, else its id.

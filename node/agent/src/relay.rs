@@ -27,6 +27,7 @@ use crate::api::call::Located;
 use crate::api::session::ExecBody;
 use crate::commands::Wanted;
 use crate::driver::Drivers;
+use crate::storage::survey;
 
 const FINE: u8 = 0;
 const REFUSED: u8 = 1;
@@ -55,6 +56,8 @@ enum Ask {
     RoundTrips,
     /// The end of a volume and its data. Consent means that it is done.
     RemoveVolume { volume: String },
+    /// Which volumes and folders it has ([`survey`]).
+    Survey,
     /// A command inside an allocation, for a client of this user.
     Exec { by: String, command: ExecBody },
 }
@@ -149,7 +152,7 @@ async fn asked(net: &Net, node: NodeId, ask: &Ask) -> Result<(SendHalf, RecvHalf
     let (send, mut recv) = net.request(node, header).await.map_err(|e| unavailable(e.to_string()))?;
     let patience = match ask {
         Ask::RemoveVolume { .. } | Ask::Exec { .. } => WITH_ENGINE,
-        Ask::Logs { .. } | Ask::RoundTrips => PATIENCE,
+        Ask::Logs { .. } | Ask::RoundTrips | Ask::Survey => PATIENCE,
     };
     let verdict = tokio::time::timeout(patience, recv.read_u8()).await;
     let verdict = verdict.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -160,6 +163,11 @@ async fn asked(net: &Net, node: NodeId, ask: &Ask) -> Result<(SendHalf, RecvHalf
     let mut reason = String::new();
     let read = recv.take(MAX_REASON).read_to_string(&mut reason).await;
     Err(unavailable(read.map_or_else(|e| e.to_string(), |_| reason)))
+}
+
+/// Opens a stream on which another agent answers one inquiry.
+pub(crate) async fn open_survey(net: &Net, node: NodeId) -> Result<(SendHalf, RecvHalf), Problem> {
+    asked(net, node, &Ask::Survey).await
 }
 
 /// Removes a volume and its data from the node that has it.
@@ -256,7 +264,7 @@ pub(crate) fn serve(
     let ask: Result<Ask, _> = serde_json::from_slice(header);
     let wanted = match &ask {
         Ok(Ask::Exec { by, command }) => Wanted::new(command, Asker::new(by), peer),
-        Ok(Ask::Logs { .. } | Ask::RoundTrips | Ask::RemoveVolume { .. }) | Err(_) => None,
+        Ok(Ask::Logs { .. } | Ask::RoundTrips | Ask::RemoveVolume { .. } | Ask::Survey) | Err(_) => None,
     };
     let trips = matches!(ask, Ok(Ask::RoundTrips)).then(|| write_trips(&own_trips(net))).unwrap_or_default();
     tokio::spawn(async move {
@@ -272,6 +280,10 @@ pub(crate) fn serve(
                 Ok(Ask::RoundTrips) => {
                     send.write_u8(FINE).await?;
                     send.write_all(&trips).await?;
+                }
+                Ok(Ask::Survey) => {
+                    send.write_u8(FINE).await?;
+                    survey::answer(&drivers, &mut recv, &mut send).await?;
                 }
                 Ok(Ask::RemoveVolume { volume }) => match drivers.remove_volume(&volume).await {
                     Ok(()) => send.write_u8(FINE).await?,

@@ -322,6 +322,7 @@ impl Agent {
             Call::Revision(service, text, back) => drop(back.send(read::revision(&self.node, &service, &text))),
             Call::Conflict(text, back) => drop(back.send(read::conflict(&self.node, &text))),
             Call::Volume(volume, back) => drop(back.send(self.node.unused(&volume))),
+            Call::Storage(stack, back) => drop(back.send(read::storage(&self.node, stack.as_ref()))),
             Call::Locate(text, follow, back) => drop(back.send(read::locate(&self.node, &text, follow))),
             Call::Command(wanted, back) => drop(back.send(self.tell_command(&wanted))),
             Call::Node(text, back) => {

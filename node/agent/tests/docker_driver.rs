@@ -19,6 +19,8 @@ mod options;
 mod registry;
 #[path = "docker_driver/runs.rs"]
 mod runs;
+#[path = "docker_driver/shipments.rs"]
+mod shipments;
 #[path = "docker_driver/volumes.rs"]
 mod volumes;
 #[path = "docker_driver/way.rs"]

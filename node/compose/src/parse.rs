@@ -6,11 +6,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::never::{Part, exclude, never, unanswered, unanswered_stack};
+use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{Constraint, NameError, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves};
 
 use crate::fields::{self, Given, Order, Places, Port, Read};
-use crate::files::{self, Idle};
+use crate::files::{self, Idle, Whole};
 use crate::interpolate::Variables;
 use crate::problem::{Log, Mark, Problem};
 use crate::schema::{self, Fields};
@@ -46,6 +47,8 @@ pub struct Project {
     pub waves: Option<Waves>,
     /// How each goes over to a new revision, where the file says so.
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
+    /// How each mounted path of the host is written, by its normalized form.
+    pub paths: BTreeMap<String, PathUse>,
     /// What the author should know of a file that is accepted, sorted by place.
     pub warnings: Vec<Problem>,
 }
@@ -76,8 +79,9 @@ pub fn parse_with(
 ) -> Result<Project, Vec<Problem>> {
     let mut log = Log::new(source.file);
     let found = files::read(source, beside, variables, reader, &mut log);
-    let project =
-        found.and_then(|(root, stack, idle)| document(&root, &files::named(stack, variables), &idle, &mut log));
+    let project = found.and_then(|Whole { root, stack, idle, paths }| {
+        Some((document(&root, &files::named(stack, variables), &idle, &mut log)?, paths))
+    });
     if project.is_none() && log.is_clean() {
         let remedy = "add 'services:' with at least one service";
         log.error(Mark::start(0), "", "the file is empty", remedy);
@@ -85,11 +89,11 @@ pub fn parse_with(
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
-        Some((name, services, waves)) if clean => {
+        Some(((name, services, waves), paths)) if clean => {
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
-            Ok(Project { name, services, waves, policies, warnings })
+            Ok(Project { name, services, waves, policies, paths, warnings })
         }
         Some(_) | None => Err(errors),
     }

@@ -52,6 +52,7 @@ mod settle;
 mod share;
 mod single;
 pub mod skip;
+pub mod storage;
 mod takeover;
 mod tokens;
 pub mod view;

@@ -136,8 +136,9 @@ impl Node {
                 self.may_edit(&batch)?;
                 self.write(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
-            Request::HouseVolume { volume, node, ack, timeout } => {
-                self.write(asked(Vec::new()), self.housing(&volume, node, wall)?, Keep { ack, timeout }, now, wall)
+            Request::HouseVolume { volume, node, stack, ack, timeout } => {
+                let batch = self.housing(&volume, node, stack, wall)?;
+                self.write(asked(Vec::new()), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Leave => self.leave(id, now),
         }

@@ -20,7 +20,8 @@ use dunlin_gossip::face::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Behind, Home, Mount, MountSource, Phase, ReplicaKey, ServiceKey, ServiceSpec, Tail, VolumeName,
+    AllocId, Allocation, Behind, Home, Mount, MountSource, Phase, ReplicaKey, ServiceKey, ServiceSpec, StackName, Tail,
+    VolumeName,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
@@ -251,23 +252,37 @@ impl Node {
     }
 
     /// The batch that says which node has a volume's data by now, or that nobody has. Refused while something runs with
-    /// it; what waits for it is why people say so.
-    pub(crate) fn housing(&self, volume: &VolumeName, to: Option<NodeId>, wall: Wall) -> Result<Batch, Reply> {
-        let before = self.home_known(volume).map_err(Reply::Problem)?;
-        let has_it = |service: &&ServiceKey| {
-            let mut there = self.view.of_service(service).filter(|(node, ..)| *node == before.node);
-            there.any(|(_, _, alloc)| alloc.holds_room() && alloc.endpoint.is_some())
+    /// it; what waits for it is why people say so. A volume without a home gets its first, for `stack`.
+    pub(crate) fn housing(
+        &self,
+        volume: &VolumeName,
+        to: Option<NodeId>,
+        stack: Option<StackName>,
+        wall: Wall,
+    ) -> Result<Batch, Reply> {
+        let before = match self.home_known(volume) {
+            Err(unknown) if to.is_none() => return Err(Reply::Problem(unknown)),
+            before => before.ok(),
         };
-        if self.view.stands(before.node)
-            && let Some(service) = self.view.mounting(volume).find(has_it)
-        {
-            return Err(Reply::Problem(in_use(volume, service, "scale that to 0")));
+        if !volume.is_valid() {
+            let text = format!("{volume} names no volume or folder; write a volume's name, or an absolute path");
+            return Err(Reply::Problem(Problem { kind: ProblemKind::BadRequest, text }));
         }
+        if let Some(before) = before.filter(|before| self.view.stands(before.node)) {
+            let has_it = |service: &&ServiceKey| {
+                let mut there = self.view.of_service(service).filter(|(node, ..)| *node == before.node);
+                there.any(|(_, _, alloc)| alloc.holds_room() && alloc.endpoint.is_some())
+            };
+            if let Some(service) = self.view.mounting(volume).find(has_it) {
+                return Err(Reply::Problem(in_use(volume, service, "scale that to 0")));
+            }
+        }
+        let stack = before.map_or(stack, |before| before.stack.clone());
         let home = |node: NodeId| -> Result<Vec<u8>, Reply> {
             let admitted = self.belonging(node)?;
             let header = self.view.nodes().get(&node).and_then(|known| known.header.as_ref());
             let name = Behind(Some(header.map_or(admitted.name, |header| header.name.clone())));
-            let (since, stack) = (self.home_since(wall), before.stack.clone());
+            let (since, stack) = (self.home_since(wall), stack.clone());
             Ok(codec::encode(&Home { since, node, stack, vacant: Tail(false), name }))
         };
         Ok(Vec::from([(RecordId::volume(volume), to.map(home).transpose()?)]))
@@ -288,7 +303,7 @@ impl Node {
 }
 
 fn in_use(volume: &VolumeName, service: &ServiceKey, remedy: &str) -> Problem {
-    let text = format!("volume {volume} is in use by service {service}; {remedy} first");
+    let text = format!("{} is in use by service {service}; {remedy} first", volume.described());
     Problem { kind: ProblemKind::BadRequest, text }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
@@ -113,5 +113,60 @@ impl Drop for Clean {
         for id in containers(&self.0) {
             let _gone = docker(&["rm", "--force", "--volumes", &id]);
         }
+    }
+}
+
+/// A second engine with images and volumes of its own, as another host has. Its containers reach nothing. Needs root.
+#[derive(Debug)]
+pub struct SecondEngine {
+    /// Its address, for `DOCKER_HOST`.
+    pub host: String,
+    daemon: Child,
+    _files: TempDir,
+}
+
+impl SecondEngine {
+    /// Starts it, and gives it a copy of an image.
+    ///
+    /// # Panics
+    /// If it does not come up.
+    #[must_use]
+    pub fn start(image: &Image) -> Self {
+        let files = TempDir::new().expect("a temporary directory");
+        let path = |name: &str| files.path().join(name).display().to_string();
+        std::fs::write(path("daemon.json"), "{}").expect("its settings");
+        let host = format!("unix://{}", path("docker.sock"));
+        // Its mounts and its bridge go with its namespaces.
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--net", "dockerd", "--host", &host, "--config-file", &path("daemon.json")]);
+        command.args(["--data-root", &path("data"), "--exec-root", &path("exec"), "--pidfile", &path("pid")]);
+        let log = std::fs::File::create(path("log")).expect("its log");
+        let daemon = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("dockerd");
+        let (saved, log) = (path("image.tar"), path("log"));
+        let engine = Self { host, daemon, _files: files };
+        crate::wait::until("the second engine", std::time::Duration::from_secs(60), || {
+            engine.docker(&["version"]).map_err(|_| std::fs::read_to_string(&log).unwrap_or_default())
+        });
+        docker(&["save", "--output", &saved, &image.name]).expect("docker save");
+        engine.docker(&["load", "--input", &saved]).expect("docker load");
+        engine
+    }
+
+    /// Runs the `docker` command against it.
+    ///
+    /// # Errors
+    /// What the command said, if it failed.
+    pub fn docker(&self, args: &[&str]) -> Result<String, String> {
+        docker(&[&["--host", &self.host], args].concat())
+    }
+}
+
+impl Drop for SecondEngine {
+    fn drop(&mut self) {
+        for id in self.docker(&["ps", "--all", "--quiet"]).unwrap_or_default().lines() {
+            let _gone = self.docker(&["rm", "--force", id]);
+        }
+        let _told = Command::new("kill").arg(self.daemon.id().to_string()).status();
+        let _ended = self.daemon.wait();
     }
 }

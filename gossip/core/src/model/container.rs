@@ -8,7 +8,7 @@ use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BlockIo, CpuScheduling, EngineDevices, Hook, Mount, Peer, VolumesFrom, Workload};
+use super::{BlockIo, CpuScheduling, EngineDevices, Hook, Mount, Peer, Shipment, VolumesFrom, Workload};
 use crate::time::Duration;
 
 /// One thing that a specification says of its container. What it leaves unsaid is the image's and the engine's matter.
@@ -131,6 +131,10 @@ pub enum ContainerOption {
     VolumesFrom(Vec<VolumesFrom>),
     /// Other containers mount this one's volumes, so a restart keeps the anonymous ones.
     SharesVolumes,
+    /// The files and folders that travel with it from the deploying host.
+    Shipments(Vec<Shipment>),
+    /// For mounts of volumes, by target: the path inside the volume that is mounted instead of all of it.
+    Subpaths(BTreeMap<String, String>),
 }
 
 impl Workload {

@@ -21,6 +21,7 @@ mod resources;
 mod rollout;
 mod roster;
 mod service;
+mod shipment;
 mod starting;
 mod tail;
 mod volume;
@@ -52,6 +53,7 @@ pub use service::{
     Constraint, ConstraintOp, Exec, HealthCheck, Image, Mode, PortSpec, Prefer, Probe, Protocol, RestartCondition,
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
+pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
 pub use starting::{Dependency, Later, Starting, Until};
 pub use tail::{Behind, Tail};
 pub use volume::{Home, HostPath, Mount, MountSource, Volume, VolumeName};

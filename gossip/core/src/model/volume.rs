@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::{Behind, Constraint, ConstraintOp, ContainerOption, NodeName, ServiceSpec, StackName, Tail, Workload};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
+use crate::limits::MAX_FOLDER;
 
 /// Before a volume's name in the attribute of a constraint.
 const DATA_OF: &str = "volume.";
 
 /// A named volume, as engines call it. No name that is valid for them begins with `_`: in a specification that stands for one of
-/// its own stack, whose name comes first.
+/// its own stack, whose name comes first. A name that begins with `/` is a folder of a host, which has a home as a volume does.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct VolumeName(pub String);
 
@@ -29,6 +30,26 @@ impl VolumeName {
     pub fn meant(text: &str, stack: &StackName) -> Self {
         let stack = if text.starts_with('_') { stack.as_str() } else { "" };
         Self(alloc::format!("{stack}{text}"))
+    }
+
+    /// True for a name that engines take, and for an absolute path that fits into the key of a record.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let is_name = self.0.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && self.0.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'));
+        (is_name || self.is_folder()) && self.0.len() <= MAX_FOLDER
+    }
+
+    /// The name as messages have it: `volume shop_data`, or a folder's path alone.
+    #[must_use]
+    pub fn described(&self) -> String {
+        if self.is_folder() { self.0.clone() } else { alloc::format!("volume {self}") }
+    }
+
+    /// True for a path of a host, false for a volume of an engine.
+    #[must_use]
+    pub fn is_folder(&self) -> bool {
+        self.0.starts_with('/')
     }
 }
 
@@ -90,16 +111,20 @@ impl ServiceSpec {
         self.constraints.iter().filter_map(Constraint::data).map(move |volume| VolumeName::meant(volume, stack))
     }
 
+    /// The mounted volumes that somebody else creates.
+    pub fn external_volumes<'a>(&'a self, stack: &'a StackName) -> impl Iterator<Item = VolumeName> {
+        self.workload.mounts().iter().filter_map(|mount| match &mount.source {
+            MountSource::Volume(Volume { name: Some(name), external: true, .. }) => {
+                Some(VolumeName::meant(name, stack))
+            }
+            MountSource::Host(_) | MountSource::Volume(_) | MountSource::Memory { .. } => None,
+        })
+    }
+
     /// The home of a volume that nobody had before one of its replicas, if it is one of this stack.
     #[must_use]
     pub fn home(&self, stack: &StackName, volume: &VolumeName, since: Hlc, node: NodeId) -> Home {
-        let is_external = |mount: &Mount| match &mount.source {
-            MountSource::Volume(Volume { name: Some(name), external: true, .. }) => {
-                VolumeName::meant(name, stack) == *volume
-            }
-            MountSource::Host(_) | MountSource::Volume(_) | MountSource::Memory { .. } => false,
-        };
-        let is_made = !self.workload.mounts().iter().any(is_external);
+        let is_made = !self.external_volumes(stack).any(|external| external == *volume);
         let stack = is_made.then(|| stack.clone());
         Home { since, node, stack, vacant: Tail(false), name: Behind(None) }
     }
@@ -112,6 +137,16 @@ impl Workload {
         let Self::Docker(image) = self else { return &[] };
         let mounts = image.options.iter().find_map(|option| match option {
             ContainerOption::Mounts(mounts) => Some(mounts.as_slice()),
+            _ => None,
+        });
+        mounts.unwrap_or_default()
+    }
+
+    /// The mounts of a container, to be changed in place.
+    pub fn mounts_mut(&mut self) -> &mut [Mount] {
+        let Self::Docker(image) = self else { return &mut [] };
+        let mounts = image.options.iter_mut().find_map(|option| match option {
+            ContainerOption::Mounts(mounts) => Some(mounts.as_mut_slice()),
             _ => None,
         });
         mounts.unwrap_or_default()

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use dunlin_core::face::{Problem, ProblemKind, Reply, Request};
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedRow, Rostered};
+use dunlin_core::storage::{Cluster, Decided};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Asker, RevisionId, RolloutPolicy, Service, ServiceKey, ServiceName, StackName, TokenId, VolumeName,
+    AllocId, Asker, RevisionId, RolloutPolicy, ServiceKey, ServiceName, StackName, TokenId, VolumeName,
 };
 use dunlin_gossip::wire::RecordId;
 use dunlin_names::Zone;
@@ -44,7 +45,7 @@ pub(crate) enum Question {
     /// Why is a replica where it is?
     Explain(String),
     /// What would this deploy do?
-    Plan { stack: StackName, services: BTreeMap<ServiceName, Service>, policies: BTreeMap<ServiceName, RolloutPolicy> },
+    Plan { stack: StackName, decided: Decided, policies: BTreeMap<ServiceName, RolloutPolicy> },
     /// What would these changes of the flock do?
     WhatIf(Vec<Change>),
 }
@@ -100,6 +101,8 @@ pub(crate) enum Call {
     Conflict(String, oneshot::Sender<Result<RecordId, Problem>>),
     /// The home of a volume that nobody mounts.
     Volume(VolumeName, oneshot::Sender<Result<NodeId, Problem>>),
+    /// What the records say about data, and about a stack's last deploy.
+    Storage(Option<StackName>, oneshot::Sender<Cluster>),
     /// The allocation of a replica whose output is wanted, and whether it will be followed.
     Locate(String, bool, oneshot::Sender<Result<Located, Problem>>),
     /// The node that has to run a command.
@@ -183,6 +186,10 @@ impl Door {
 
     pub(crate) async fn unused_volume(&self, volume: VolumeName) -> Result<NodeId, Problem> {
         self.ask(|back| Call::Volume(volume, back)).await?
+    }
+
+    pub(crate) async fn storage(&self, stack: Option<StackName>) -> Result<Cluster, Problem> {
+        self.ask(|back| Call::Storage(stack, back)).await
     }
 
     pub(crate) async fn locate(&self, text: String, follow: bool) -> Result<Located, Problem> {

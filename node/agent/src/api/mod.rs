@@ -4,6 +4,7 @@
 //! decides: writes go to the core, reads are its view, and output of other nodes' workloads is relayed.
 
 pub(crate) mod call;
+mod deploy;
 mod exec;
 mod orders;
 mod restart;

@@ -25,6 +25,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::call::{Listing, Question};
+use super::deploy;
 use super::exec;
 use super::orders;
 use super::restart;
@@ -32,8 +33,8 @@ use super::single;
 use super::table::{self, Route};
 use super::trust;
 use super::types::{
-    CheckRow, DeployBody, ErrorBody, NewToken, PlanBody, RemoveBody, ResolveBody, RolloutBody, RolloutWord,
-    RoundTripsRow, ScaleBody, TokenBody, WhatIfBody, WrittenBody, status_of,
+    CheckRow, ErrorBody, NewToken, RemoveBody, ResolveBody, RolloutBody, RolloutWord, RoundTripsRow, ScaleBody,
+    TokenBody, WhatIfBody, WrittenBody, status_of,
 };
 use super::volumes;
 use super::{Context, MAX_READERS};
@@ -88,9 +89,9 @@ where
             Route::Exec => exec::exec(&context, &by, body).await,
             Route::RoundTrips => round_trips(&context).await,
             Route::Explain => explain(&context, &query).await,
-            Route::Plan => plan(&context, &collect(body).await?).await,
+            Route::Plan => deploy::plan(&context, parse(&collect(body).await?)?).await,
             Route::WhatIf => what_if(&context, &collect(body).await?).await,
-            Route::Deploy => deploy(&context, &by, &collect(body).await?).await,
+            Route::Deploy => deploy::deploy(&context, &by, parse(&collect(body).await?)?).await,
             Route::Add => single::add(&context, &by, parse(&collect(body).await?)?).await,
             Route::Drop => single::drop(&context, &by, parse(&collect(body).await?)?).await,
             Route::Scale => scale(&context, &by, &collect(body).await?).await,
@@ -155,25 +156,13 @@ async fn zone(context: &Arc<Context>) -> Result<Answer, Problem> {
     Ok(whole("text/dns", lines.into()))
 }
 
-async fn plan(context: &Arc<Context>, body: &[u8]) -> Result<Answer, Problem> {
-    let PlanBody { stack, services, policies } = parse(body)?;
-    asked(context, Question::Plan { stack: new_stack(&stack)?, services, policies }).await
-}
-
 async fn what_if(context: &Arc<Context>, body: &[u8]) -> Result<Answer, Problem> {
     let WhatIfBody { changes } = parse(body)?;
     asked(context, Question::WhatIf(changes)).await
 }
 
-async fn asked(context: &Arc<Context>, question: Question) -> Result<Answer, Problem> {
+pub(super) async fn asked(context: &Arc<Context>, question: Question) -> Result<Answer, Problem> {
     Ok(document(StatusCode::OK, context.door.question(question).await?.into()))
-}
-
-async fn deploy(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
-    let DeployBody { stack, services, policies, waves, ack, timeout_ms } = parse(body)?;
-    let timeout = within(timeout_ms);
-    let request = Request::Deploy { stack: new_stack(&stack)?, services, policies, waves, ack, timeout };
-    written(context, by, request).await
 }
 
 async fn scale(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
@@ -367,7 +356,7 @@ impl Query {
 }
 
 /// Percent-decoding (RFC 3986 section 2.1).
-fn decode(text: &str) -> Option<String> {
+pub(super) fn decode(text: &str) -> Option<String> {
     let mut out = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {

@@ -118,7 +118,7 @@ impl Route {
             Self::List(Listing::Flock) => {
                 "Nodes and services as a simulator takes them, without programs and environments"
             }
-            Self::List(Listing::Volumes) => "Named volumes, and which node has the data of each",
+            Self::List(Listing::Volumes) => "Volumes and folders that have a home, and which node has the data of each",
             Self::List(Listing::Metrics) => "Figures for Prometheus, as text",
             Self::Doctor => "What goes wrong here, with verdicts and remedies",
             Self::ResolveName => "What stands at a DNS name, and which allocations are left out of it and why",
@@ -145,8 +145,10 @@ impl Route {
             Self::RotateAuthority => "Replace the authority: all nodes move to a new one",
             Self::NewToken => "Make a join token; the answer is the only time that it is shown",
             Self::RemoveToken => "Make a join token worthless",
-            Self::RemoveVolume => "Remove a volume that nobody mounts; with forget=true its data stays",
-            Self::HouseVolume => "Say which node has the data of a volume by now",
+            Self::RemoveVolume => {
+                "Remove a volume that nobody mounts; with forget=true, and of a folder, the data stays"
+            }
+            Self::HouseVolume => "Say which node has the data of a volume, or of a folder (its path percent-encoded)",
         }
     }
 
@@ -182,7 +184,12 @@ impl Route {
     /// Fields of the body: name, type, whether it must be given. None: there is no body.
     const fn body(self) -> Option<&'static [(&'static str, &'static str, bool)]> {
         Some(match self {
-            Self::Plan => &[("stack", "string", true), ("services", "object", true), ("policies", "object", false)],
+            Self::Plan => &[
+                ("stack", "string", true),
+                ("services", "object", true),
+                ("paths", "object", false),
+                ("policies", "object", false),
+            ],
             Self::WhatIf => &[("changes", "array", true)],
             Self::Exec => &[
                 ("allocation", "string", true),
@@ -195,6 +202,7 @@ impl Route {
             Self::Deploy => &[
                 ("stack", "string", true),
                 ("services", "object", true),
+                ("paths", "object", false),
                 ("waves", "object", false),
                 ("policies", "object", false),
                 ACK,
@@ -354,13 +362,14 @@ mod tests {
         let (ack, timeout_ms) = (Ack::Default, 1);
         let (stack, services, policies) = (String::new(), BTreeMap::new(), BTreeMap::new());
         let bodies = [
-            (Route::Plan, fields(&PlanBody { stack, services, policies })),
+            (Route::Plan, fields(&PlanBody { stack, services, paths: BTreeMap::new(), policies })),
             (
                 Route::Deploy,
                 fields(&DeployBody {
                     stack: String::new(),
                     services: BTreeMap::new(),
                     policies: BTreeMap::new(),
+                    paths: BTreeMap::new(),
                     waves: None,
                     ack,
                     timeout_ms,

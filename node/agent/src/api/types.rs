@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use dunlin_core::face::{Ack, Event, EventKind, ProblemKind};
 use dunlin_core::query::ask::Change;
+use dunlin_core::storage::LocalPath;
 use dunlin_gossip::face::{MemberReason, MemberState, NoticeLevel};
 use dunlin_gossip::model::{RolloutPolicy, Service, ServiceName, Waves};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,9 @@ pub struct DeployBody {
     pub stack: String,
     /// Everything in it.
     pub services: BTreeMap<ServiceName, Service>,
+    /// What the deploying host has at each mounted path. Without an entry a path is mounted as it stands.
+    #[serde(default)]
+    pub paths: BTreeMap<String, LocalPath>,
     /// Whether some nodes act on it before the others; none: all at once.
     #[serde(default)]
     pub waves: Option<Waves>,
@@ -39,6 +43,9 @@ pub struct PlanBody {
     pub stack: String,
     /// Everything in it.
     pub services: BTreeMap<ServiceName, Service>,
+    /// What the deploying host has at each mounted path. Without an entry a path is mounted as it stands.
+    #[serde(default)]
+    pub paths: BTreeMap<String, LocalPath>,
     /// How each goes over to a new revision, where that was said.
     #[serde(default)]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,

@@ -4,48 +4,60 @@
 use std::sync::Arc;
 
 use dunlin_core::face::{Ack, Problem, ProblemKind, Request};
+use dunlin_core::storage::{Inquiry, check_home, normalize};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Asker, VolumeName};
+use hyper::StatusCode;
 
 use super::Context;
-use super::routes::{Answer, by_name, within, written};
+use super::routes::{Answer, by_name, decode, json, keep, within, written};
 use crate::relay;
+use crate::storage::survey;
 
 /// For the write that says so.
 const WRITTEN_MS: u64 = 10_000;
 
 /// Removes a volume that nobody mounts; with `forget` one with which nothing runs, and its data stays where it is, whoever
-/// may still have it.
+/// may still have it. A folder of a host always stays: only its home is forgotten.
 pub(super) async fn remove(context: &Arc<Context>, by: &Asker, name: &str, forget: bool) -> Result<Answer, Problem> {
-    let volume = VolumeName(name.to_owned());
+    let volume = volume_name(name)?;
     if !forget {
         let home = context.door.unused_volume(volume.clone()).await?;
-        let removed = relay::remove_volume(context.me, &context.net, &context.drivers, home, &volume).await;
-        if let Err(problem) = removed {
+        if !volume.is_folder()
+            && let Err(problem) = relay::remove_volume(context.me, &context.net, &context.drivers, home, &volume).await
+        {
             let Problem { kind, text } = by_name(context, home, problem).await;
             let remedy = "try again, or let --forget leave its data there";
             return Err(Problem { kind, text: format!("volume {volume} is not removed: {text}; {remedy}") });
         }
     }
-    house(context, by, volume, None).await
+    written(context, by, house(volume, None)).await
 }
 
-/// Says which node has a volume's data by now.
+/// Says which node has a volume's data by now. Warns if that node lacks it, or if something writes to it.
 pub(super) async fn moved(context: &Arc<Context>, by: &Asker, name: &str, to: Option<&str>) -> Result<Answer, Problem> {
     let Some(to) = to else {
         let text = "say which node has its data by now: ?node=NAME".to_owned();
         return Err(Problem { kind: ProblemKind::BadRequest, text });
     };
-    let node = context.door.node(to.to_owned()).await?.known.node;
-    house(context, by, VolumeName(name.to_owned()), Some(node)).await
+    let (volume, node) = (volume_name(name)?, context.door.node(to.to_owned()).await?.known);
+    // Asked before the write: the service starts at once, and writes too.
+    let inquiry = Inquiry { stack: None, names: [volume.clone()].into(), watch: true };
+    let asked = if context.door.storage(None).await?.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
+    let survey = survey::ask(context.me, &context.net, &context.drivers, asked, &inquiry).await;
+    let note = check_home(&volume, node.name, survey.get(&node.node));
+    let mut written = keep(context, by, house(volume, Some(node.node))).await?;
+    written.warnings.extend(note.map(|note| note.to_string()));
+    json(StatusCode::OK, &written)
 }
 
-async fn house(
-    context: &Arc<Context>,
-    by: &Asker,
-    volume: VolumeName,
-    node: Option<NodeId>,
-) -> Result<Answer, Problem> {
-    let timeout = within(WRITTEN_MS);
-    written(context, by, Request::HouseVolume { volume, node, ack: Ack::Default, timeout }).await
+/// The volume that a route names. The slashes of a folder's path are percent-encoded there.
+fn volume_name(text: &str) -> Result<VolumeName, Problem> {
+    let unreadable = || Problem { kind: ProblemKind::BadRequest, text: format!("{text} is not percent-encoded UTF-8") };
+    let name = VolumeName(decode(text).ok_or_else(unreadable)?);
+    Ok(if name.is_folder() { VolumeName(normalize(&name.0)) } else { name })
+}
+
+fn house(volume: VolumeName, node: Option<NodeId>) -> Request {
+    Request::HouseVolume { volume, node, stack: None, ack: Ack::Default, timeout: within(WRITTEN_MS) }
 }

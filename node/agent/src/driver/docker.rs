@@ -185,12 +185,12 @@ impl Engine {
 
     /// Makes the container of an attempt; its id. No other container of the allocation may run.
     pub(super) async fn make(&self, spec: &StartSpec) -> Result<String, NotStarted> {
-        let Workload::Docker(image) = &spec.workload else { return Err(NotStarted::Failed(StartFailure::NoDriver)) };
         let docker = self.client().map_err(NotStarted::Failed)?;
         ports::free_for_container(spec).map_err(NotStarted::Failed)?;
         let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
         self.resolvers.first_look().await;
-        self.provided(&docker, spec).await.map_err(NotStarted::Failed)?;
+        let spec = &self.prepare_mounts(&docker, spec).await.map_err(NotStarted::Failed)?;
+        let Workload::Docker(image) = &spec.workload else { return Err(NotStarted::Failed(StartFailure::NoDriver)) };
         let run = match spec.may_be_done {
             // Without that a container that ends with its engine would count as done.
             true => bridge::run_of_engine(&docker).await.map_err(|error| {

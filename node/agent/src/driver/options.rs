@@ -55,6 +55,7 @@ fn set_one(
         O::HostPid => host.pid_mode = Some("host".to_owned()),
         O::HostIpc => host.ipc_mode = Some("host".to_owned()),
         O::Mounts(mounts) => volumes::set(mounts, stack, host),
+        O::Subpaths(subpaths) => volumes::set_subpaths(subpaths, host),
         O::Annotations(said) => host.annotations = Some(said.into_iter().collect()),
         O::Logging(said) => host.log_config = Some(logging::config(said)),
         O::HostNetwork => set_network_without_ports("host", body, host),
@@ -78,8 +79,8 @@ fn set_one(
         O::EngineDevices(all) => host.device_requests.get_or_insert_default().extend(all.into_iter().map(request)),
         O::EngineSocket => host.mounts.get_or_insert_default().push(socket(engine)),
         O::IpcMode(mode) => host.ipc_mode = Some(mode),
-        // The modules `given`, `dns`, `hooks` and `peers` apply these.
-        O::Configs(_) | O::Secrets(_) => {}
+        // The modules `given`, `shipments`, `dns`, `hooks` and `peers` apply these.
+        O::Configs(_) | O::Secrets(_) | O::Shipments(_) => {}
         O::DnsServers(_) | O::DnsSearch(_) | O::DnsOptions(_) => {}
         O::PostStart(_) | O::PreStop(_) => {}
         O::NetworkOf(_) | O::PidOf(_) | O::IpcOf(_) | O::VolumesFrom(_) | O::SharesVolumes => {}

@@ -66,6 +66,11 @@ impl Place {
         self.alloc(alloc).join("work")
     }
 
+    /// The folder of the writable copies of files that travel ([`super::copies`]).
+    pub(super) fn copies(&self) -> PathBuf {
+        self.root.with_file_name("files")
+    }
+
     pub(super) fn log(&self, alloc: AllocId) -> PathBuf {
         self.alloc(alloc).join("log")
     }

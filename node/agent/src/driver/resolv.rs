@@ -112,7 +112,7 @@ impl Engine {
     /// Removes the files of an allocation whose containers have ended.
     pub(super) async fn forget(&self, alloc: AllocId) {
         let place = self.place.clone();
-        if let Err(error) = blocking(move || place.forget(alloc)).await {
+        if let Err(error) = blocking(move || place.forget(alloc).and_then(|()| super::copies::sweep(&place))).await {
             tracing::warn!(%alloc, %error, "its files could not be removed");
         }
     }

@@ -12,7 +12,9 @@ use bollard::models::{
 };
 use bollard::query_parameters::RemoveVolumeOptions;
 use dunlin_core::face::{StartFailure, StartSpec};
-use dunlin_gossip::model::{AllocId, HostPath, Mount, MountSource, StackName, Volume, VolumeName};
+use dunlin_gossip::model::{
+    AllocId, ContainerOption, HostPath, Mount, MountSource, StackName, Volume, VolumeName, Workload,
+};
 
 use super::docker::{Engine, call, reference, status, unanswered};
 
@@ -20,6 +22,8 @@ use super::docker::{Engine, call, reference, status, unanswered};
 const OWN: &str = "local";
 /// A value with fewer bytes than this may be a part of any other word. A guess.
 const SHORT: usize = 8;
+/// The first version of the API with subpaths. An older engine would ignore them and mount the whole volume.
+const SUBPATH_API: (usize, usize) = (1, 45);
 
 /// Volumes that were not there before starts which are under way, and the allocations of these.
 pub(super) type Fresh = BTreeMap<String, BTreeSet<AllocId>>;
@@ -127,6 +131,28 @@ fn lacking(what: &str) -> String {
     format!("its host has no {what}, which is to be mounted")
 }
 
+fn lost(name: &VolumeName) -> String {
+    let what = name.described();
+    format!(
+        "its host has no {what}, whose data is said to be there: bring it back, or give it up by \
+         `dunlin volume rm {name} --forget`"
+    )
+}
+
+fn has_subpaths(workload: &Workload) -> bool {
+    let is_subpaths = |option: &ContainerOption| matches!(option, ContainerOption::Subpaths(_));
+    matches!(workload, Workload::Docker(image) if image.options.iter().any(is_subpaths))
+}
+
+/// Narrows mounts of volumes to a path inside the volume, by target. The mounts have to be [`set`] already.
+pub(super) fn set_subpaths(mut subpaths: BTreeMap<String, String>, host: &mut HostConfig) {
+    for mount in host.mounts.iter_mut().flatten() {
+        if let (Some(target), Some(options)) = (&mount.target, &mut mount.volume_options) {
+            options.subpath = subpaths.remove(target);
+        }
+    }
+}
+
 /// True if a volume was made otherwise than a file says by now, as far as its engine knows.
 fn is_other(found: &Found, volume: &Volume) -> bool {
     if reference(&found.driver) != reference(volume.driver.as_deref().unwrap_or(OWN)) {
@@ -143,15 +169,22 @@ fn is_other(found: &Found, volume: &Volume) -> bool {
     options != said
 }
 
-/// True if this host has no such path. An agent that does not find the engine's own folder either, as in a container,
-/// sees other files than the engine does, and cannot know.
+/// True if this host has no such path, and this agent can know.
 async fn is_missing(docker: &Docker, path: &str) -> bool {
     if !is_absent(path).await {
         return false;
     }
     match call(docker.info()).await {
-        Ok(SystemInfo { docker_root_dir: Some(folder), .. }) => !is_absent(&folder).await,
-        Ok(_) | Err(_) => true,
+        Ok(info) => sees_host(&info).await,
+        Err(_) => true,
+    }
+}
+
+/// False if this agent does not find its engine's own folder, as in a container: its paths are not the host's.
+pub(super) async fn sees_host(info: &SystemInfo) -> bool {
+    match &info.docker_root_dir {
+        Some(folder) => !is_absent(folder).await,
+        None => true,
     }
 }
 
@@ -165,9 +198,25 @@ impl Engine {
         self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Checks what a start mounts, and writes the files that travel with it. Returns the start as the engine gets it.
+    pub(super) async fn prepare_mounts(&self, docker: &Docker, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
+        for folder in spec.data.iter().filter(|name| name.is_folder()) {
+            if is_missing(docker, &folder.0).await {
+                return Err(StartFailure::Other(lost(folder)));
+            }
+        }
+        let version = docker.client_version();
+        if has_subpaths(&spec.workload) && (version.major_version, version.minor_version) < SUBPATH_API {
+            return Err(StartFailure::Other("volume.subpath needs Docker Engine 26 or later".to_owned()));
+        }
+        let spec = self.unpack(spec).await?;
+        self.provided(docker, &spec).await?;
+        Ok(spec)
+    }
+
     /// Refuses what an engine would make up, though somebody else has to provide it, or has used it: data that is elsewhere would
     /// seem lost. And a volume that was made otherwise than the file says by now, which an engine would take as it is.
-    pub(super) async fn provided(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
+    async fn provided(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
         for mount in spec.workload.mounts() {
             let wrong = match &mount.source {
                 MountSource::Host(path) if !path.create && !path.relabel.is_empty() => {
@@ -207,10 +256,7 @@ impl Engine {
             Err(Error::JsonDataError { .. }) => None,
             Err(error) if status(&error) != Some(404) => has_data.then(|| unanswered(&error)),
             Err(_) if volume.external => Some(lacking(&format!("volume {name}"))),
-            Err(_) if has_data => Some(format!(
-                "its host has no volume {name}, whose data is said to be there: bring it back, or give it up by \
-                 `dunlin volume rm {name} --forget`"
-            )),
+            Err(_) if has_data => Some(lost(&name)),
             Err(_) => {
                 // Other drivers may end data with it that was there before, on a server.
                 if is_own {
@@ -265,6 +311,20 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn subpath_reaches_the_mount_with_its_target() {
+        let mount = |target: &str| Mount {
+            target: target.to_owned(),
+            read_only: false,
+            source: MountSource::Volume(Volume::default()),
+        };
+        let mut host = HostConfig::default();
+        set(vec![mount("/a"), mount("/b")], &StackName::new("shop").unwrap(), &mut host);
+        set_subpaths([("/b".to_owned(), "part".to_owned())].into(), &mut host);
+        let subpaths = host.mounts.unwrap().into_iter().map(|mount| mount.volume_options.unwrap().subpath);
+        assert_eq!(subpaths.collect::<Vec<_>>(), [None, Some("part".to_owned())]);
+    }
 
     fn share(options: &str) -> Volume {
         let options = [("type", "cifs"), ("device", "//nas/data"), ("o", options)];

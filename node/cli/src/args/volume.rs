@@ -7,14 +7,14 @@ use super::Listing;
 /// `dunlin volume`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Volume {
-    /// Named volumes, which node has the data of each, and which services mount it
+    /// Volumes and folders that have a home: which node has the data of each, and which services mount it
     #[command(after_help = "Example:\n  dunlin volume ls")]
     Ls(Listing),
-    /// Say which node has the data of a volume by now, as after a restore on another host
-    #[command(after_help = "What mounts the volume runs on that node, once its container engine has the volume.\n\n\
-                      Example:\n  dunlin volume home shop_data n2")]
+    /// Say which node has the data of a volume or folder: before the first deploy, or after a restore
+    #[command(after_help = "Its services run on that node, once the data is there.\n\n\
+                      Examples:\n  dunlin volume home shop_data n2\n  dunlin volume home ./data n2")]
     Home {
-        /// Its name, from `dunlin volume ls`
+        /// A volume's name, or a folder's path
         name: String,
         /// The node's name, its id, or the beginning of its id
         node: String,
@@ -22,10 +22,10 @@ pub(crate) enum Volume {
         #[arg(long)]
         json: bool,
     },
-    /// Remove a volume that no service mounts, with its data
+    /// Remove a volume that no service mounts, with its data. A folder only loses its home, and stays
     #[command(after_help = "Examples:\n  dunlin volume rm shop_data\n  dunlin volume rm shop_data --forget")]
     Rm {
-        /// Its name, from `dunlin volume ls`
+        /// A volume's name, or a folder's path
         name: String,
         /// Give up its data, such as on a host that does not come back: it stays there, what mounts it begins anew, anywhere
         #[arg(long)]

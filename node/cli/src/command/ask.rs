@@ -7,7 +7,7 @@ use dunlin_core::query::ask::Change;
 use serde_json::Value;
 
 use super::listing::{after, list, number, rows, text};
-use super::{Done, project};
+use super::{Done, local_paths, project};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
@@ -22,7 +22,8 @@ pub(super) fn plan(client: &Client, args: &Plan) -> Done {
     for warning in &project.warnings {
         eprintln!("warning: {warning}");
     }
-    let body = PlanBody { stack, services: project.services, policies: project.policies };
+    let paths = local_paths::read(&project)?;
+    let body = PlanBody { stack, paths, services: project.services, policies: project.policies };
     let answer: Value = client.post(&after("plan", args.listing.at_least), &body, WITHIN)?;
     if args.listing.json {
         render::json(&answer)?;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use dunlin_agent::api::types::{DeployBody, WrittenBody};
 
 use super::awaited::Awaited;
-use super::{Done, project, write};
+use super::{Done, local_paths, project, write};
 use crate::args::Deploy;
 use crate::client::Client;
 
@@ -18,6 +18,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let awaited = args.wait.then(|| Awaited::new(&stack, &project));
     let body = DeployBody {
         stack: stack.clone(),
+        paths: local_paths::read(&project)?,
         services: project.services,
         waves: project.waves.filter(|_| !args.activate),
         policies: project.policies,

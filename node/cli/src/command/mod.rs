@@ -14,6 +14,7 @@ mod hello;
 mod init;
 mod large_pages;
 mod listing;
+mod local_paths;
 mod logs;
 mod node;
 mod order;

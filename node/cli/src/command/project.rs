@@ -77,7 +77,7 @@ pub(super) fn variables(file: &Path) -> Result<impl Fn(&str) -> Option<String> +
 }
 
 /// The folder in which we run, as `PWD` calls it: other hosts may have what a symbolic link stands for elsewhere.
-fn working_folder(pwd: Option<String>) -> Option<String> {
+pub(super) fn working_folder(pwd: Option<String>) -> Option<String> {
     let folder = std::env::current_dir().ok()?;
     // Who started us in another folder may not have said so there.
     let is_here = |pwd: &String| pwd.starts_with('/') && Path::new(pwd).canonicalize().is_ok_and(|path| path == folder);

@@ -1,13 +1,16 @@
 //! `dunlin volume`: where the data of volumes is, and its end.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::api::types::WrittenBody;
+use dunlin_core::storage::normalize;
+use dunlin_gossip::model::VolumeName;
 
 use super::listing::{list, names, number, rows, text};
-use super::{Done, write};
+use super::{Done, project, write};
 use crate::args::{Listing, Volume};
 use crate::client::{Client, percent};
 use crate::failure::{Failure, Kind};
@@ -16,8 +19,8 @@ use crate::render::table::Table;
 
 /// An engine gets half a minute to remove data, wherever it is.
 const REMOVAL: Duration = Duration::from_secs(45);
-/// An agent answers a write within this, with what is known by then.
-const WRITE: Duration = Duration::from_secs(10);
+/// An agent asks the new home within 10 s, and answers a write within 10 s more.
+const WRITE: Duration = Duration::from_secs(20);
 /// Between two tries while containers end.
 const AGAIN: Duration = Duration::from_millis(500);
 
@@ -34,41 +37,64 @@ pub(super) fn run(client: &Client, args: &Volume) -> Done {
                 let [volume, node, state] = ["volume", "node", "state"].map(|key| text(row, key));
                 table.row(vec![volume, node, state, render::age(number(row, "since_ms")), names(row, "mounted_by")]);
             }
-            table.print("no volumes; a Compose file declares them under 'volumes'")?;
+            table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")?;
             Ok(ExitCode::SUCCESS)
         }
         Volume::Home { name, node, json } => {
-            let path = format!("volumes/{}?node={}", percent(name), percent(node));
+            let name = meant(name);
+            let path = format!("{}?node={}", route(&name), percent(node));
             let written = client.post(&path, &serde_json::json!({}), WRITE)?;
-            write::report(&written, &format!("the data of volume {name} is on {node} by now"), *json)
+            write::report(&written, &format!("the data of {} is on {node} by now", name.described()), *json)
         }
         Volume::Rm { name, forget, json } => {
-            let done = if *forget { forgotten(client, name)? } else { format!("volume {name} removed") };
-            let written = remove(client, name, *forget)?;
+            let name = meant(name);
+            let done = outcome(&name, &home(client, &name)?, *forget);
+            let written = remove(client, &name, *forget)?;
             write::report(&written, &done, *json)
         }
     }
 }
 
-pub(super) fn remove(client: &Client, name: &str, forget: bool) -> Result<WrittenBody, Failure> {
+/// The volume that a word means. One that begins with `.` or `/` is a folder, relative to the current one.
+fn meant(word: &str) -> VolumeName {
+    if !word.starts_with(['.', '/']) {
+        return VolumeName(word.to_owned());
+    }
+    let here = project::working_folder(std::env::var("PWD").ok()).unwrap_or_default();
+    VolumeName(normalize(&Path::new(&here).join(word).to_string_lossy()))
+}
+
+fn route(name: &VolumeName) -> String {
+    format!("volumes/{}", percent(&name.0).replace('/', "%2F"))
+}
+
+pub(super) fn remove(client: &Client, name: &VolumeName, forget: bool) -> Result<WrittenBody, Failure> {
     let query = if forget { "?forget=true" } else { "" };
-    client.delete(&format!("volumes/{}{query}", percent(name)), REMOVAL)
+    client.delete(&format!("{}{query}", route(name)), REMOVAL)
 }
 
-/// What to say once a volume is forgotten; asked for before that, while its home is known.
-fn forgotten(client: &Client, name: &str) -> Result<String, Failure> {
+/// The name of a volume's home; empty if it has none, and then it cannot be removed either.
+fn home(client: &Client, name: &VolumeName) -> Result<String, Failure> {
     let value = rows(client, "volumes", &Listing { json: true, at_least: None })?;
-    let row = list(&value).iter().find(|row| row["volume"] == name);
-    // One that is not listed cannot be forgotten either.
-    let home = row.map(|row| text(row, "node")).unwrap_or_default();
-    Ok(format!("the home of volume {name} is forgotten, its data stays on {home}; what mounts it begins anew"))
+    Ok(list(&value).iter().find(|row| row["volume"] == name.0).map(|row| text(row, "node")).unwrap_or_default())
 }
 
-/// The volumes that a stack makes.
-pub(super) fn of_stack(client: &Client, stack: &str) -> Result<Vec<String>, Failure> {
+/// What to say once a volume is removed, or forgotten.
+fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
+    match (name.is_folder(), forget) {
+        (true, _) => format!("the home of {name} is forgotten; the folder stays on {home}, where you may delete it"),
+        (false, true) => {
+            format!("the home of volume {name} is forgotten, its data stays on {home}; what mounts it begins anew")
+        }
+        (false, false) => format!("volume {name} removed"),
+    }
+}
+
+/// The volumes and folders that a stack makes, each with the name of its home.
+pub(super) fn of_stack(client: &Client, stack: &str) -> Result<Vec<(VolumeName, String)>, Failure> {
     let value = rows(client, "volumes", &Listing { json: true, at_least: None })?;
     let own = list(&value).iter().filter(|row| row["stack"] == stack);
-    Ok(own.map(|row| text(row, "volume")).collect())
+    Ok(own.map(|row| (VolumeName(text(row, "volume")), text(row, "node"))).collect())
 }
 
 /// Removes volumes whose services have just been stopped: it can be done once their containers have ended.
@@ -76,13 +102,13 @@ pub(super) fn of_stack(client: &Client, stack: &str) -> Result<Vec<String>, Fail
 /// # Errors
 /// The first that stays; others are told here.
 pub(super) fn end(
-    volumes: &[String],
+    volumes: &[(VolumeName, String)],
     within: Duration,
-    remove: impl Fn(&str) -> Result<WrittenBody, Failure>,
+    remove: impl Fn(&VolumeName) -> Result<WrittenBody, Failure>,
 ) -> Result<(), Failure> {
     let until = Instant::now() + within;
     let mut first = Ok(());
-    for volume in volumes {
+    for (volume, home) in volumes {
         let removed = loop {
             match remove(volume) {
                 Err(failure) if failure.kind == Kind::Failed && Instant::now() < until => sleep(AGAIN),
@@ -90,7 +116,7 @@ pub(super) fn end(
             }
         };
         match removed {
-            Ok(_) => eprintln!("volume {volume} removed"),
+            Ok(_) => eprintln!("{}", outcome(volume, home, false)),
             Err(failure) if first.is_ok() => first = Err(failure),
             Err(failure) => failure.print(),
         }
@@ -106,13 +132,13 @@ mod tests {
 
     #[test]
     fn a_volume_that_stays_does_not_keep_the_others() {
-        let volumes = ["a", "b", "c"].map(str::to_owned);
+        let volumes = ["a", "b", "c"].map(|name| (VolumeName(name.to_owned()), "n1".to_owned()));
         let tried = RefCell::new(Vec::new());
         let ended = end(&volumes, Duration::ZERO, |volume| {
             tried.borrow_mut().push(volume.to_owned());
-            Err(Failure::failed(volume))
+            Err(Failure::failed(volume.to_string()))
         });
         assert_eq!(ended.expect_err("all stay").what(), "a");
-        assert_eq!(tried.into_inner(), volumes);
+        assert_eq!(tried.into_inner(), volumes.map(|(volume, _)| volume));
     }
 }

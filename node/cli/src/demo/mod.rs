@@ -170,6 +170,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
     let variables = |key: &str| (key == "DUNLIN").then(|| binary.clone());
     let project = project::parse("examples/web.compose.yaml", COMPOSE, &variables)?;
     let body = DeployBody {
+        paths: BTreeMap::new(),
         stack: "shop".to_owned(),
         services: project.services,
         policies: project.policies,

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use dunlin_gossip::limits::MAX_RECORD;
+use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{
     Behind, ContainerOption, Demand, HealthCheck, Later, Mode, Naming, PortRange, Prefer, Probe, RolloutPolicy,
     Service, ServiceSpec, Tail, UpdateOrder, Workload,
@@ -22,8 +22,6 @@ use crate::schema::{self, Fields};
 use crate::tree::Node;
 use crate::value::{Member, Value, quoted};
 
-/// What a specification's texts may have together, so that its record fits with room for the rest.
-const MAX_TEXTS: usize = MAX_RECORD - 32 * 1_024;
 /// Keys that stand for an image: where one was refused, a missing image is explained.
 const IMAGE_SOURCES: [&str; 3] = ["build", "extends", "provider"];
 
@@ -111,7 +109,6 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         return None;
     }
     let service = Service { mode: deploy.mode, spec };
-    volumes::tell_of_paths(&fields, &service, log);
     lone(dunlin_fields.as_ref(), &service, &rollout, log);
     beside_itself(deploy_fields.as_ref(), &service, &rollout, log);
     Some(Read { service, ports, rollout, places })
@@ -246,12 +243,11 @@ fn prefer(value: &Value<'_>, log: &mut Log<'_>) -> Option<Prefer> {
 /// True if a specification's texts fit into a record.
 fn is_short(spec: &ServiceSpec, member: &Member<'_>, log: &mut Log<'_>) -> bool {
     let size = size(spec);
-    if size > MAX_TEXTS {
-        let what =
-            format!("the texts of this service have {size} bytes, more than the {MAX_TEXTS} that a record holds");
+    if size > MAX_SPEC {
+        let what = format!("the texts of this service have {size} bytes, more than the {MAX_SPEC} that a record holds");
         log.error(member.mark, &member.value.path, what, "put long values into files of the image");
     }
-    size <= MAX_TEXTS
+    size <= MAX_SPEC
 }
 
 /// Bytes of all texts of a specification.

@@ -8,9 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{
-    Constraint, ConstraintOp, ContainerOption, HostPath, Mount, MountSource, Service, Volume, Workload,
-};
+use dunlin_gossip::model::{Constraint, ContainerOption, HostPath, Mount, MountSource, Volume, Workload};
 
 use super::{amounts, labels};
 use crate::problem::Log;
@@ -44,8 +42,9 @@ const VOLUME: Table = Table {
         ("x-dunlin", Used),
     ],
 };
-/// Its `x-dunlin`.
+/// `x-dunlin` of a volume, or of a mount of a path.
 const DUNLIN: Table = Table { name: "'x-dunlin' of a volume", extensible: false, keys: &[("shared", Used)] };
+const EXTERNAL: Table = Table { name: "'external'", extensible: true, keys: &[("name", Used)] };
 /// One of a service's `volumes`, in its long form.
 const LONG: Table = Table {
     name: "a mount",
@@ -60,27 +59,16 @@ const LONG: Table = Table {
         ("tmpfs", Used),
         ("type", Used),
         ("volume", Used),
+        ("x-dunlin", Used),
     ],
 };
 const BIND: Table = Table {
     name: "'bind'",
     extensible: true,
-    keys: &[
-        ("create_host_path", Used),
-        ("propagation", Used),
-        ("recursive", Refused("the choice of which mounts below are taken along is not supported", "remove it")),
-        ("selinux", Used),
-    ],
+    keys: &[("create_host_path", Used), ("propagation", Used), ("recursive", Used), ("selinux", Used)],
 };
-const OF_VOLUME: Table = Table {
-    name: "'volume'",
-    extensible: true,
-    keys: &[
-        ("labels", Refused("a volume has its labels from the top level", "write them there")),
-        ("nocopy", Used),
-        ("subpath", Refused("parts of a volume cannot be mounted", "mount it whole, or have a volume for each part")),
-    ],
-};
+const OF_VOLUME: Table =
+    Table { name: "'volume'", extensible: true, keys: &[("labels", Used), ("nocopy", Used), ("subpath", Used)] };
 const TMPFS: Table = Table { name: "'tmpfs'", extensible: true, keys: &[("mode", Used), ("size", Used)] };
 
 /// The volumes that a file declares, by the names by which its services know them.
@@ -102,7 +90,8 @@ pub(crate) fn declared(value: &Value<'_>, log: &mut Log<'_>) -> Declared {
 
 fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
     let Member { name: key, mark, value } = member;
-    if !is_name(key) {
+    // With its stack's name before it, a key may begin with any of a name's characters.
+    if key.is_empty() || !is_name(&format!("a{key}")) {
         log.error(*mark, &value.path, format!("{} cannot name a volume", quoted(key)), NAME);
         return None;
     }
@@ -112,35 +101,40 @@ fn declaration(member: &Member<'_>, log: &mut Log<'_>) -> Option<Declaration> {
         return Some(Declaration { volume: own, is_shared: false });
     }
     let fields = Fields::read(&VOLUME, value, log)?;
-    let external = fields.get("external").and_then(|v| v.boolean(log)).unwrap_or_default();
+    // Older files have the name below `external`.
+    let older = fields.get("external").filter(|v| matches!(v.node.kind, Kind::Map(_)));
+    let external = older.is_some() || fields.get("external").and_then(|v| v.boolean(log)).unwrap_or_default();
+    let older = older.and_then(|v| Fields::read(&EXTERNAL, v, log));
     if let Some(other) = ["driver", "driver_opts", "labels"].iter().find_map(|key| fields.get(key)).filter(|_| external)
     {
         other.error(log, "an external volume is made by somebody else, who says this", "remove it, or 'external'");
     }
-    let stated = fields.get("name").and_then(|v| {
-        let text = v.text(log, NAME)?;
+    let stated = fields.get("name").or_else(|| older.as_ref()?.get("name")).and_then(|v| {
+        let text = v.text(log, NAME).filter(|text| !text.is_empty())?;
         if !is_name(text) {
             v.error(log, format!("{} cannot name a volume", quoted(text)), NAME);
         }
         Some(text.to_string())
     });
-    let texts = |key: &str, log: &mut Log<'_>| {
-        let mut found = BTreeMap::new();
-        if let Some(value) = fields.get(key) {
-            labels::each(value, log, |name, text, _, _, _| drop(found.insert(name.to_string(), text.to_string())));
-        }
-        found
-    };
-    let options = texts("driver_opts", log);
+    let options = texts(fields.get("driver_opts"), log);
     let driver = fields.get("driver").and_then(|v| v.text(log, "write the name of a driver")).map(ToString::to_string);
     let of_server = driver.as_ref().is_none_or(|driver| driver == "local")
         && options.get("type").is_some_and(|kind| SHARED.contains(&kind.as_str()));
     let dunlin = fields.get("x-dunlin").and_then(|v| Fields::read(&DUNLIN, v, log));
     let shared = dunlin.and_then(|fields| fields.get("shared")?.boolean(log));
     let name = stated.or_else(|| external.then(|| (*key).to_string())).or(own.name);
-    let labels = texts("labels", log);
+    let labels = texts(fields.get("labels"), log);
     let volume = Volume { name, external, no_copy: false, driver, options, labels };
     Some(Declaration { volume, is_shared: shared.unwrap_or(of_server) })
+}
+
+/// The pairs of `labels` or `driver_opts`.
+fn texts(value: Option<&Value<'_>>, log: &mut Log<'_>) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    if let Some(value) = value {
+        labels::each(value, log, |name, text, _, _, _| drop(found.insert(name.to_string(), text.to_string())));
+    }
+    found
 }
 
 /// What engines take.
@@ -164,43 +158,79 @@ pub(super) fn volumes(
         log.error(member.mark, &member.value.path, what, remedy);
         return Vec::new();
     }
-    let (mut mounts, mut data) = (Vec::new(), BTreeMap::new());
-    let files = workload.as_deref().into_iter().flat_map(Workload::files);
-    let mut taken: BTreeSet<String> = files.map(|file| file.target.clone()).collect();
+    let files: BTreeSet<&str> =
+        workload.as_deref().into_iter().flat_map(Workload::files).map(|file| &*file.target).collect();
+    let (mut found, mut positions): (Vec<(Written, Place)>, _) = (Vec::new(), BTreeMap::new());
     for item in member.value.list(log, "write '- SOURCE:/PATH' items").unwrap_or_default() {
-        let Some((mount, is_here)) = mount(&item, declared, log) else { continue };
-        if !taken.insert(mount.target.trim_end_matches('/').to_string()) {
-            item.error(log, format!("something else is mounted at {} already", mount.target), "keep one of the two");
+        let Some(written) = mount(&item, declared, log) else { continue };
+        let target = written.mount.target.trim_end_matches('/');
+        if files.contains(target) {
+            item.error(log, format!("a config or secret is mounted at {target} already"), "keep one of the two");
         }
-        if let (true, MountSource::Volume(Volume { name: Some(name), .. })) = (is_here, &mount.source) {
-            data.entry(name.clone()).or_insert_with(|| item.place());
+        // As in Compose, the later of two mounts at one target takes the place of the earlier.
+        let position = *positions.entry(target.to_string()).or_insert(found.len());
+        match found.get_mut(position) {
+            Some(earlier) => *earlier = (written, item.place()),
+            None => found.push((written, item.place())),
         }
+    }
+    let (mut mounts, mut subpaths, mut data) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for (Written { mount, subpath, has_home }, place) in found {
+        if let (true, MountSource::Volume(Volume { name: Some(name), .. })) = (has_home, &mount.source) {
+            data.entry(name.clone()).or_insert(place);
+        }
+        subpaths.extend(subpath.map(|subpath| (mount.target.clone(), subpath)));
         mounts.push(mount);
     }
-    if let Some(Workload::Docker(image)) = workload
-        && !mounts.is_empty()
-    {
-        image.options.push(ContainerOption::Mounts(mounts));
+    if let Some(Workload::Docker(image)) = workload {
+        image.options.extend((!mounts.is_empty()).then_some(ContainerOption::Mounts(mounts)));
+        image.options.extend((!subpaths.is_empty()).then_some(ContainerOption::Subpaths(subpaths)));
     }
     data.into_iter().map(|(name, place)| (Constraint::on_data(&name), place)).collect()
 }
 
-/// Something that is mounted, and whether its data is on one node only.
-fn mount(item: &Value<'_>, declared: &Declared, log: &mut Log<'_>) -> Option<(Mount, bool)> {
-    let (mount, named) = if let Kind::Map(_) = item.node.kind { long(item, log)? } else { short(item, log)? };
+/// One item of a service's `volumes`.
+struct Written {
+    mount: Mount,
+    /// The path inside the volume that is mounted instead of all of it.
+    subpath: Option<String>,
+    /// It is a named volume whose data is on one node only.
+    has_home: bool,
+}
+
+fn mount(item: &Value<'_>, declared: &Declared, log: &mut Log<'_>) -> Option<Written> {
+    let is_long = matches!(item.node.kind, Kind::Map(_));
+    let (mut mount, named) = if is_long { long(item, log)? } else { short(item, log)? };
     // Engines read some mounts as lines, in which colons stand between the parts.
     let is_place = mount.target.starts_with('/') && !mount.target.contains(':');
     if !is_place || mount.target.trim_end_matches('/').is_empty() {
         item.error(log, format!("{} is no place in a container", quoted(&mount.target)), MOUNT);
         return None;
     }
-    let (Some(name), MountSource::Volume(own)) = (named, &mount.source) else { return Some((mount, false)) };
+    let MountSource::Volume(own) = &mut mount.source else {
+        return Some(Written { mount, subpath: None, has_home: false });
+    };
+    let subpath = if is_long { subpath(item, log) } else { None };
+    let Some(name) = named else { return Some(Written { mount, subpath, has_home: false }) };
     let Some(Declaration { volume, is_shared }) = declared.get(name) else {
         item.error(log, format!("the file declares no volume {}", quoted(name)), DECLARE);
         return None;
     };
-    let source = MountSource::Volume(Volume { no_copy: own.no_copy, ..volume.clone() });
-    Some((Mount { source, ..mount }, !is_shared))
+    let labels = core::mem::take(&mut own.labels).into_iter().chain(volume.labels.clone()).collect();
+    *own = Volume { no_copy: own.no_copy, labels, ..volume.clone() };
+    Some(Written { mount, subpath, has_home: !is_shared })
+}
+
+/// `volume.subpath` of a mount in its long form.
+fn subpath(item: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
+    let of_volume = Fields::quiet(&OF_VOLUME, Fields::quiet(&LONG, item)?.get("volume")?)?;
+    let value = of_volume.get("subpath")?;
+    let remedy = "write a relative path inside the volume";
+    let text = value.text(log, remedy).filter(|text| !text.is_empty())?;
+    if text.starts_with('/') || text.split('/').any(|part| part == "..") {
+        value.error(log, format!("{} leads out of the volume", quoted(text)), remedy);
+    }
+    Some(text.to_string())
 }
 
 /// `SOURCE:/PATH:OPTIONS`, and the name of the volume if it has one.
@@ -212,17 +242,19 @@ fn short<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t s
     let is_path = source.is_some_and(|source| source.starts_with('/'));
     let mut path = HostPath { path: source.unwrap_or_default().to_string(), ..HostPath::default() };
     let (mut volume, mut read_only) = (Volume::default(), false);
+    // An option for the other type of mount has no effect, as in Compose.
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
             "ro" => read_only = true,
-            "rw" => {}
-            "z" | "Z" if is_path => path.relabel = option.to_string(),
-            "nocopy" if !is_path => volume.no_copy = true,
-            "cached" | "delegated" | "consistent" | "z" | "Z" => {
-                log.warn(item.mark(), &item.path, format!("'{option}' means nothing here"), "remove it");
+            "rw" => read_only = false,
+            "z" | "Z" => path.relabel = option.to_string(),
+            "nocopy" => volume.no_copy = true,
+            "cached" | "delegated" | "consistent" => {}
+            word if is_propagation(word) => path.propagation = word.to_string(),
+            _ => {
+                let what = format!("{} is no option of a mount, and is ignored as Docker Compose does", quoted(option));
+                log.warn(item.mark(), &item.path, what, "write ro, rw, z, Z, nocopy or a propagation");
             }
-            word if is_path && is_propagation(word) => path.propagation = word.to_string(),
-            _ => item.error(log, format!("{} is no option of this mount", quoted(option)), MOUNT),
         }
     }
     let named = source.filter(|_| !is_path);
@@ -245,18 +277,25 @@ fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t st
     };
     let target = target.text(log, MOUNT)?.to_string();
     let read_only = fields.get("read_only").and_then(|v| v.boolean(log)).unwrap_or_default();
-    if let Some(value) = fields.get("consistency") {
-        log.warn(value.mark(), &value.path, "'consistency' means nothing here", "remove it");
-    }
     let of = |key: &str, table: &Table, log: &mut Log<'_>| fields.get(key).and_then(|v| Fields::read(table, v, log));
     let (bind, volume, memory) = (of("bind", &BIND, log), of("volume", &OF_VOLUME, log), of("tmpfs", &TMPFS, log));
+    let shared = of("x-dunlin", &DUNLIN, log).and_then(|fields| fields.get("shared")?.boolean(log));
+    if let Some(at) = fields.get("x-dunlin").filter(|_| shared.is_some() && kind != Some("bind")) {
+        at.error(
+            log,
+            "only a path of the host is called shared in its mount",
+            "say it of the volume, at the top level",
+        );
+    }
     let (other, own) = match kind {
         Some("bind") => {
             ([("volume", volume.is_some()), ("tmpfs", memory.is_some())], host_path(source, bind.as_ref(), item, log)?)
         }
         Some("volume") => {
-            let no_copy = volume.and_then(|fields| fields.get("nocopy")?.boolean(log)).unwrap_or_default();
-            let volume = MountSource::Volume(Volume { no_copy, ..Volume::default() });
+            let get = |key: &str| volume.as_ref().and_then(|fields| fields.get(key));
+            let no_copy = get("nocopy").and_then(|v| v.boolean(log)).unwrap_or_default();
+            let volume =
+                MountSource::Volume(Volume { no_copy, labels: texts(get("labels"), log), ..Volume::default() });
             ([("bind", bind.is_some()), ("tmpfs", memory.is_some())], volume)
         }
         Some("tmpfs") => ([("bind", bind.is_some()), ("volume", volume.is_some())], in_memory(memory.as_ref(), log)),
@@ -270,9 +309,13 @@ fn long<'t>(item: &Value<'t>, log: &mut Log<'_>) -> Option<(Mount, Option<&'t st
         }
     };
     for (key, _) in other.into_iter().filter(|(_, is_there)| *is_there) {
-        item.error(log, format!("'{key}' says nothing of this type of mount"), "remove it, or change 'type'");
+        let what = format!("'{key}' says nothing of this type of mount");
+        log.warn(item.mark(), &item.path, what, "remove it, or change 'type'");
     }
-    Some((Mount { target, read_only, source: own }, source.filter(|_| kind == Some("volume"))))
+    Some((
+        Mount { target, read_only, source: own },
+        source.filter(|source| kind == Some("volume") && !source.is_empty()),
+    ))
 }
 
 fn host_path(
@@ -293,6 +336,10 @@ fn host_path(
         }
         text.to_string()
     };
+    if let Some(value) = get("recursive").filter(|v| v.text(log, "write enabled").is_some_and(|text| text != "enabled"))
+    {
+        log.warn(value.mark(), &value.path, "mounts below this path are taken along all the same", "remove it");
+    }
     Some(MountSource::Host(HostPath {
         path: source.to_string(),
         create: get("create_host_path").and_then(|v| v.boolean(log)).unwrap_or_default(),
@@ -322,22 +369,5 @@ fn in_memory(fields: Option<&Fields<'_>>, log: &mut Log<'_>) -> MountSource {
     MountSource::Memory {
         bytes: get("size").and_then(|v| amounts::bytes(v, log)).unwrap_or(0),
         mode: mode.unwrap_or(0),
-    }
-}
-
-/// A replica that goes to another node does not find there what it wrote into a path of its host.
-pub(super) fn tell_of_paths(fields: &Fields<'_>, service: &Service, log: &mut Log<'_>) {
-    let ties = |constraint: &Constraint| {
-        let names_node = matches!(constraint.attribute.as_str(), "node.id" | "node.hostname");
-        (names_node && constraint.op == ConstraintOp::Equal) || constraint.data().is_some()
-    };
-    let stays = service.mode.is_global() || service.spec.constraints.iter().any(ties);
-    let mut mounts = service.spec.workload.mounts().iter();
-    let path =
-        mounts.find_map(|mount| if let MountSource::Host(path) = &mount.source { Some(&path.path) } else { None });
-    if let (false, Some(path), Some(member)) = (stays, path, fields.member("volumes")) {
-        let what = format!("{path} is each node's own: a replica finds there what that node has");
-        let remedy = "have the same on each, name one node by a constraint, or use a volume, whose data is followed";
-        log.warn(member.mark, &member.value.path, what, remedy);
     }
 }

@@ -8,6 +8,7 @@
 //! Reading order: `extends`, `merge` (one service over another), `listed` (`env_file` and `label_file`), `include`, `contents`
 //! (`configs` and `secrets`).
 
+mod binds;
 mod contents;
 mod extends;
 mod include;
@@ -22,6 +23,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::iter;
 
+use self::binds::PathUses;
 use crate::interpolate::{self, MAX_EXPANDED, Variables};
 use crate::parse::{Beside, Source};
 use crate::problem::Log;
@@ -59,6 +61,8 @@ struct Files<'r> {
     profiles: Vec<String>,
     /// What all applications declare at the top level, by key and name.
     declared: BTreeMap<&'static str, BTreeMap<String, Entry>>,
+    /// How the mounted paths of the host are written.
+    paths: PathUses,
 }
 
 /// What holds for all files of one application: the one that was asked for, or one that is included.
@@ -85,25 +89,33 @@ struct Part {
 /// Services that are not to run, each with a profile that would have it run.
 pub(crate) type Idle = BTreeMap<String, String>;
 
+/// All files of an application as one.
+pub(crate) struct Whole {
+    /// The tree: its variables are replaced, and its services are those that are to run.
+    pub(crate) root: Node,
+    /// The stack's name, if anything says it.
+    pub(crate) stack: Option<String>,
+    pub(crate) idle: Idle,
+    pub(crate) paths: PathUses,
+}
+
 /// The variables, with the stack's name for the one that stands for it.
 pub(crate) fn named(stack: Option<String>, variables: Variables<'_>) -> impl Fn(&str) -> Option<String> {
     move |key: &str| if key == STACK { stack.clone() } else { variables(key) }
 }
 
-/// The tree of a Compose file: its variables are replaced, and its services are those that are to run, with all that they take
-/// from elsewhere. With it the stack's name, if anything says it, and the services that are not to run. None if it cannot
-/// be read; the log says why.
+/// Reads a Compose file with all that it takes from others. None if it cannot be read; the log says why.
 pub(crate) fn read(
     source: Source<'_>,
     beside: Beside<'_>,
     variables: Variables<'_>,
     reader: Reader<'_>,
     log: &mut Log<'_>,
-) -> Option<(Node, Option<String>, Idle)> {
+) -> Option<Whole> {
     let profiles = variables("COMPOSE_PROFILES").unwrap_or_default();
     let profiles = profiles.split(',').map(|name| name.trim().to_string()).collect();
-    let (texts, held) = (BTreeMap::new(), Held::default());
-    let mut files = Files { reader, texts, named: 0, held, left: MAX_EXPANDED, profiles, declared: BTreeMap::new() };
+    let (texts, held, declared, paths) = Default::default();
+    let mut files = Files { reader, texts, named: 0, held, left: MAX_EXPANDED, profiles, declared, paths };
     let root = tree::read(source.text, 0, &mut files.held, log)?;
     let over = match beside.over {
         Some(path) => Some(files.tree(path, &Value::new(String::new(), &root), log)?),
@@ -125,7 +137,9 @@ pub(crate) fn read(
         entries.extend(name);
     }
     // Without services, or with something else in their place, it stays as it is for whoever reads it.
-    let Some(first) = parts.first().map(|part| part.service.mark) else { return Some((root, stack, Idle::new())) };
+    let Some(first) = parts.first().map(|part| part.service.mark) else {
+        return Some(Whole { root, stack, idle: Idle::new(), paths: files.paths });
+    };
     let idle = parts.iter().filter(|part| !part.is_active).map(|part| profiled(&part.service)).collect();
     let mark = root.take("services").map_or(first, |entry| entry.value.mark);
     let mut services: Vec<Entry> = parts.into_iter().filter(|part| part.is_active).map(|part| part.service).collect();
@@ -145,7 +159,7 @@ pub(crate) fn read(
             entries.push(Entry { key: key.to_string(), mark, value: Node { mark: below, kind: Kind::Map(of) } });
         }
     }
-    Some((root, stack, idle))
+    Some(Whole { root, stack, idle, paths: files.paths })
 }
 
 /// The name of a service that has profiles, and the first of these.
@@ -270,7 +284,7 @@ impl Files<'_> {
         for entry in keys {
             match entry.key.as_str() {
                 "env_file" | "label_file" => rebase(&mut entry.value, &from_here),
-                "volumes" => mounted(&mut entry.value, &whole),
+                "volumes" => binds::resolve(&mut entry.value, &whole, &mut self.paths),
                 _ => {}
             }
         }
@@ -351,28 +365,6 @@ fn rebase(node: &mut Node, from_here: &dyn Fn(&str) -> String) {
         Kind::List(items) => items.iter_mut().for_each(|item| rebase(item, from_here)),
         Kind::Map(entries) => {
             entries.iter_mut().filter(|e| e.key == "path").for_each(|e| rebase(&mut e.value, from_here));
-        }
-    }
-}
-
-/// Replaces the host's paths in `volumes` of a service.
-fn mounted(node: &mut Node, whole: &dyn Fn(&str) -> String) {
-    let Kind::List(items) = &mut node.kind else { return };
-    for item in items {
-        let is_bind =
-            item.get("type").is_some_and(|kind| matches!(&kind.kind, Kind::Scalar(kind) if kind.text == "bind"));
-        match &mut item.kind {
-            Kind::Scalar(scalar) => {
-                let parts = scalar.text.split_once(':').filter(|(source, _)| source.starts_with(['.', '~']));
-                if let Some((source, rest)) = parts {
-                    scalar.text = format!("{}:{rest}", whole(source));
-                }
-            }
-            Kind::Map(entries) => {
-                let source = entries.iter_mut().find(|entry| is_bind && entry.key == "source");
-                source.into_iter().for_each(|entry| rebase(&mut entry.value, whole));
-            }
-            Kind::List(_) => {}
         }
     }
 }

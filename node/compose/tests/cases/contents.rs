@@ -66,7 +66,7 @@ fn what_cannot_be_had_is_refused_without_its_text() {
         (
             "secrets: [{source: a, target: /d}]\n    volumes: ['/y:/d']",
             of_tag,
-            "x/f:5:15: services.s.volumes[0]: something else is mounted at /d already",
+            "x/f:5:15: services.s.volumes[0]: a config or secret is mounted at /d already",
         ),
         ("configs: [a]", long.as_str(), "x/f:2:3: services.s: the texts of this service have 100"),
     ] {

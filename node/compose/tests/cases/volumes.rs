@@ -74,7 +74,7 @@ fn data_that_every_node_finds_has_no_home() {
 }
 
 #[test]
-fn paths_of_the_host_are_whole_and_each_nodes_own() {
+fn host_paths_become_absolute() {
     let given = |name: &str| match name {
         "PWD" => Some("/home/ann/shop".to_string()),
         "HOME" => Some("/home/ann".to_string()),
@@ -93,8 +93,7 @@ fn paths_of_the_host_are_whole_and_each_nodes_own() {
     let expect: Vec<Mount> =
         ["/a", "/b", "/c", "/d", "/f", "/g"].into_iter().zip(sources).map(|(to, from)| mount(to, from)).collect();
     assert_eq!(mounts, expect);
-    let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
-    assert!(warning.what.starts_with("/home/ann/shop/deploy/a is each node's own"), "{warning}");
+    assert_eq!(warnings, []);
     for (volume, device) in [
         ("driver: local, driver_opts: {type: none, o: bind, device: ./a}", "/home/ann/shop/deploy/a"),
         ("driver_opts: {type: none, o: 'ro,bind', device: '~/a'}", "/home/ann/a"),
@@ -105,10 +104,56 @@ fn paths_of_the_host_are_whole_and_each_nodes_own() {
         let MountSource::Volume(found) = &mounts[0].source else { panic!("{mounts:?}") };
         assert_eq!(found.options["device"], device, "{volume}");
     }
-    for stays in ["deploy: {mode: global}", "deploy: {placement: {constraints: [node.hostname == a]}}"] {
-        assert_eq!(good(&wrap(&format!("image: i\nvolumes: [/a:/a]\n{stays}"))).warnings, [], "{stays}");
-    }
-    assert_eq!(good(&file("[/a:/a, data:/b]", "{data: }")).warnings, [], "it stays with its data");
+}
+
+#[test]
+fn project_says_how_each_host_path_is_written() {
+    let mounts = "[./a/:/a, '~/b:/b', /c:/c, {type: bind, source: d, target: /d}, \
+                  {type: bind, source: /e, target: /e, bind: {create_host_path: true}, x-dunlin: {shared: true}}]";
+    let given = |name: &str| matches!(name, "PWD" | "HOME").then(|| "/p".to_string());
+    let project = parse(Source { file: "c.yaml", text: &file(mounts, "{}") }, &given, &|_| Ok(None)).unwrap();
+    let uses: Vec<_> =
+        project.paths.iter().map(|(path, u)| (&**path, u.is_beside, u.may_create, u.is_shared)).collect();
+    let expect = [
+        ("/c", false, true, false),
+        ("/e", false, true, true),
+        ("/p/a", true, true, false),
+        ("/p/b", false, true, false),
+        ("/p/d", true, false, false),
+    ];
+    assert_eq!(uses, expect);
+}
+
+#[test]
+fn later_mount_at_the_same_target_wins() {
+    let service = only(&file("[data:/a, /c:/c, /b:/a/]", "{data: }"));
+    assert_eq!(service.spec.workload.mounts(), [mount("/a/", path("/b")), mount("/c", path("/c"))]);
+    assert_eq!(service.spec.constraints, [], "the volume is not mounted");
+}
+
+#[test]
+fn options_that_docker_ignores_are_ignored() {
+    let project = good(&file("['data:/a:rslave,z,cached', '/b:/b:nocopy,delegated']", "{data: }"));
+    assert_eq!(project.warnings, []);
+    let expect = [mount("/a", MountSource::Volume(named("_data"))), mount("/b", path("/b"))];
+    assert_eq!(project.services.into_values().next().unwrap().spec.workload.mounts(), expect);
+    let [warning] = &good(&file("['/b:/b:RO']", "{}")).warnings[..] else { panic!("one warning") };
+    assert!(warning.what.starts_with("\"RO\" is no option of a mount"), "{warning}");
+}
+
+#[test]
+fn subpath_is_kept_by_target_and_stays_inside_its_volume() {
+    let of = |subpath: &str| format!("[{{type: volume, source: data, target: /a, volume: {{subpath: {subpath}}}}}]");
+    let Workload::Docker(image) = only(&file(&of("db/1"), "{data: }")).spec.workload else { panic!("no container") };
+    let subpaths = dunlin_gossip::model::ContainerOption::Subpaths([("/a".into(), "db/1".into())].into());
+    assert_eq!(image.options.last(), Some(&subpaths));
+    check_text(&file(&of("../b"), "{data: }"), &["1:95: services.s.volumes[0].volume.subpath: \"../b\" leads out"]);
+}
+
+#[test]
+fn external_volume_may_have_its_name_below_external() {
+    let external = MountSource::Volume(Volume { external: true, ..named("old") });
+    assert_eq!(mounts(&file("[_data:/a]", "{_data: {external: {name: old}}}")), [mount("/a", external)]);
 }
 
 #[test]
@@ -133,14 +178,10 @@ fn what_is_wrong_with_mounts() {
     at("gone:/a", ": the file declares no volume \"gone\"");
     at("data:a", ": \"a\" is no place in a container");
     at("/", ": \"/\" is no place in a container");
-    at("data:/a:rslave", ": \"rslave\" is no option of this mount");
-    at("/a:/a:nocopy", ": \"nocopy\" is no option of this mount");
     at("{type: npipe, source: a, target: /a}", ": \"npipe\" is no type of a mount");
     at("{target: /a}", ": 'type' is missing");
     at("{type: bind, target: /a}", ": 'source' names no path of the host");
-    at("{type: volume, target: /a, bind: {}}", ": 'bind' says nothing of this type of mount");
     check(&[
-        ("volumes: [/a, /b:/a/]", &["4:19: services.s.volumes[1]: something else is mounted at /a/ already"]),
         ("volumes: a", &["4:14: services.s.volumes: expected a list"]),
         (
             "volumes: [{type: image, target: /a, image: {}}]",
@@ -150,7 +191,7 @@ fn what_is_wrong_with_mounts() {
     check_process(&[("volumes: [/a:/a]", &["4:5: services.s.volumes: volumes are for containers"])]);
     for (volumes, problem) in [
         ("[a]", "2:10: volumes: expected a mapping"),
-        ("{-a: }", "2:11: volumes.-a: \"-a\" cannot name a volume"),
+        ("{a+: }", "2:11: volumes.a+: \"a+\" cannot name a volume"),
         ("{a: {name: _b}}", "2:21: volumes.a.name: \"_b\" cannot name a volume"),
         ("{a: {external: true, driver: b}}", "2:39: volumes.a.driver: an external volume"),
         ("{a: {size: 1}}", "2:15: volumes.a.size: a volume has no key 'size'"),

@@ -196,6 +196,8 @@ pub enum Request {
         volume: VolumeName,
         /// The node that has it; none: it is given up, and the volume begins anew.
         node: Option<NodeId>,
+        /// The stack that it belongs to, if it has no home yet; none if nobody knows.
+        stack: Option<StackName>,
         /// When to answer.
         ack: Ack,
         /// After which time to answer with what is known.

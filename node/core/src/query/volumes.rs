@@ -76,5 +76,5 @@ pub(super) fn whereabouts(view: &View, misfit: &Misfit) -> Option<String> {
         Some(Some(MemberState::Down)) => ", which is down",
         Some(Some(MemberState::Left)) => ", which has left",
     };
-    Some(alloc::format!("its data is on {name}{state} (volume {volume})"))
+    Some(alloc::format!("its data is on {name}{state} ({})", volume.described()))
 }

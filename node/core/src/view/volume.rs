@@ -4,14 +4,16 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, VolumeName};
+use dunlin_gossip::model::{Behind, Home, ReplicaKey, ServiceKey, ServiceSpec, Tail, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::Change;
 use super::{InForce, View};
 use crate::place::{self, Homes, Misfit};
+use crate::storage::FoundHome;
 
 impl View {
     /// The volumes that have a home.
@@ -66,6 +68,17 @@ impl View {
             None => self.volumes.remove(volume),
         };
         before.map(|home| home.node) != node
+    }
+
+    /// This view as it would be once these homes are recorded.
+    #[must_use]
+    pub fn with_homes(&self, homes: &[FoundHome]) -> Self {
+        let mut view = self.clone();
+        for FoundHome { volume, node, stack } in homes.iter().cloned() {
+            let home = Home { since: Hlc::default(), node, stack, vacant: Tail(false), name: Behind(None) };
+            view.set_home(&volume, Some(home));
+        }
+        view
     }
 
     pub(super) fn apply_volume(&mut self, state: &State, id: &RecordId) -> Change {

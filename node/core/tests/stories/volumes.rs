@@ -39,7 +39,7 @@ fn ask_for(flock: &mut Flock, n: usize, request: Request) -> Reply {
 
 /// Somebody says where the data is by now, if anywhere.
 fn house(flock: &mut Flock, n: usize, node: Option<NodeId>) -> Reply {
-    ask_for(flock, n, Request::HouseVolume { volume: data(), node, ack: Ack::Default, timeout: TIMEOUT })
+    ask_for(flock, n, Request::HouseVolume { volume: data(), node, stack: None, ack: Ack::Default, timeout: TIMEOUT })
 }
 
 fn forget(flock: &mut Flock, n: usize) -> Reply {

@@ -1,0 +1,132 @@
+//! Files and folders that lay beside a Compose file and travel to the nodes inside a service's specification.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{ContainerOption, Workload};
+use crate::hash::{hash64, mix};
+
+/// The content of one path of the deploying host.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Shipment {
+    /// The path on the deploying host, without `.`, `..` or a trailing slash.
+    pub source: String,
+    /// What a node does with the content.
+    pub purpose: Purpose,
+    /// The content.
+    pub tree: FileTree,
+}
+
+/// What a node does with a [`Shipment`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Purpose {
+    /// The node keeps a copy in its data directory, and mounts that copy in place of the path.
+    Copy,
+    /// The node fills the folder at the same path with it, if that folder is missing or empty.
+    Seed,
+}
+
+/// A file, or a folder with everything in it. The root comes first, and each folder comes before its entries.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FileTree(pub Vec<TreeEntry>);
+
+/// One file, folder or symbolic link of a [`FileTree`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TreeEntry {
+    /// The path below the root; empty for the root itself.
+    pub path: String,
+    /// What it is.
+    pub kind: EntryKind,
+    /// Its owner.
+    pub uid: u32,
+    /// Its group.
+    pub gid: u32,
+    /// Its permissions, as in chmod(2).
+    pub mode: u32,
+}
+
+/// What a [`TreeEntry`] is.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum EntryKind {
+    /// A regular file.
+    File(FileBytes),
+    /// A folder.
+    Folder,
+    /// A symbolic link to this target.
+    Link(String),
+}
+
+/// The bytes of a file. They may be a secret, so `Debug` shows only their number. JSON has them in hexadecimal.
+#[derive(Clone, PartialEq, Eq)]
+pub struct FileBytes(pub Vec<u8>);
+
+impl FileTree {
+    /// The bytes, if the tree is a single file.
+    #[must_use]
+    pub fn as_file(&self) -> Option<&[u8]> {
+        match &self.0.first()?.kind {
+            EntryKind::File(bytes) => Some(&bytes.0),
+            EntryKind::Folder | EntryKind::Link(_) => None,
+        }
+    }
+
+    /// A hash of names and contents. Owners and permissions do not count: they differ between two checkouts.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        self.0.iter().fold(0, |digest, entry| {
+            let content = match &entry.kind {
+                EntryKind::File(bytes) => hash64(&bytes.0),
+                EntryKind::Folder => 0,
+                EntryKind::Link(target) => mix(1, hash64(target.as_bytes())),
+            };
+            mix(mix(digest, hash64(entry.path.as_bytes())), content)
+        })
+    }
+}
+
+impl Workload {
+    /// The files and folders that travel with a container.
+    #[must_use]
+    pub fn shipments(&self) -> &[Shipment] {
+        let Self::Docker(image) = self else { return &[] };
+        let shipments = image.options.iter().find_map(|option| match option {
+            ContainerOption::Shipments(shipments) => Some(shipments.as_slice()),
+            _ => None,
+        });
+        shipments.unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for FileBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl Serialize for FileBytes {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return self.0.serialize(serializer);
+        }
+        let nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+        let digits: String = nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect();
+        serializer.serialize_str(&digits)
+    }
+}
+
+impl<'de> Deserialize<'de> for FileBytes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            return Vec::deserialize(deserializer).map(Self);
+        }
+        let digits = String::deserialize(deserializer)?;
+        let nibble = |digit: &u8| u8::try_from(char::from(*digit).to_digit(16)?).ok();
+        let byte = |pair: &[u8]| Some(nibble(pair.first()?)? << 4 | nibble(pair.get(1)?)?);
+        let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
+        bytes.map(Self).ok_or_else(|| D::Error::custom("expected pairs of hexadecimal digits"))
+    }
+}

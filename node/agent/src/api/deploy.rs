@@ -1,0 +1,72 @@
+//! A deploy and its plan. Both first ask the nodes what they have, and let the core decide about volumes and paths.
+
+use std::sync::Arc;
+
+use dunlin_core::face::{Ack, Problem, ProblemKind, Request};
+use dunlin_core::storage::{Decided, Deploy, FoundHome, Survey};
+use dunlin_gossip::model::Asker;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hyper::StatusCode;
+
+use super::Context;
+use super::call::Question;
+use super::routes::{Answer, asked, json, keep, new_stack, within};
+use super::types::{DeployBody, PlanBody};
+use crate::storage::survey;
+
+/// For all nodes to learn of a home. A node that lags longer finds it before or soon after the services.
+const SPREAD_MS: u64 = 3_000;
+/// Homes that are written at a time.
+const AT_A_TIME: usize = 64;
+
+/// `POST /v1/plan`.
+pub(super) async fn plan(context: &Arc<Context>, body: PlanBody) -> Result<Answer, Problem> {
+    let PlanBody { stack, services, paths, policies } = body;
+    let stack = new_stack(&stack)?;
+    let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
+    asked(context, Question::Plan { stack, decided, policies }).await
+}
+
+/// `POST /v1/deploy`.
+pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody) -> Result<Answer, Problem> {
+    let DeployBody { stack, services, paths, policies, waves, ack, timeout_ms } = body;
+    let stack = new_stack(&stack)?;
+    let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
+    if !decided.homes.is_empty() {
+        // A deploy that the core would refuse must leave no homes behind.
+        let plan = Question::Plan { stack: stack.clone(), decided: decided.clone(), policies: policies.clone() };
+        context.door.question(plan).await?;
+    }
+    let Decided { services, homes, notes } = decided;
+    record_homes(context, by, homes).await?;
+    let request = Request::Deploy { stack, services, policies, waves, ack, timeout: within(timeout_ms) };
+    let mut written = keep(context, by, request).await?;
+    written.warnings.splice(..0, notes.iter().map(ToString::to_string));
+    json(StatusCode::OK, &written)
+}
+
+/// The deploy with its folders and files settled. Nothing is written.
+async fn decide(context: &Context, deploy: Deploy) -> Result<Decided, Problem> {
+    let cluster = context.door.storage(Some(deploy.stack.clone())).await?;
+    let survey = match deploy.inquiry(&cluster) {
+        Some(inquiry) => {
+            let nodes = cluster.nodes.keys().copied().filter(|node| !cluster.down.contains(node)).collect();
+            survey::ask(context.me, &context.net, &context.drivers, nodes, &inquiry).await
+        }
+        None => Survey::new(),
+    };
+    deploy.decide(&cluster, &survey).map_err(|obstacles| {
+        let lines: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
+        Problem { kind: ProblemKind::BadRequest, text: lines.join("\n") }
+    })
+}
+
+/// Records where data was found, on all nodes. A node that learnt of the services first would start them without it.
+async fn record_homes(context: &Context, by: &Asker, homes: Vec<FoundHome>) -> Result<(), Problem> {
+    let write = |FoundHome { volume, node, stack }| async move {
+        let request =
+            Request::HouseVolume { volume, node: Some(node), stack, ack: Ack::All, timeout: within(SPREAD_MS) };
+        keep(context, by, request).await.map(drop)
+    };
+    stream::iter(homes).map(write).buffer_unordered(AT_A_TIME).try_collect().await
+}

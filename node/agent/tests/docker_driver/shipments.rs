@@ -1,0 +1,132 @@
+//! Files and folders that travel, folders with a home, and parts of volumes, as a container finds them.
+
+use std::fs;
+
+use dunlin_core::face::{Exit, StartFailure, StartSpec};
+use dunlin_core::storage::Inquiry;
+use dunlin_gossip::model::{
+    ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, StackName,
+    TreeEntry, Volume, VolumeName, Workload,
+};
+use dunlin_test_host::engine::docker;
+use dunlin_test_host::wait::until_true;
+
+use crate::host::{Host, PATIENCE, image};
+
+fn entry(path: &str, kind: EntryKind) -> TreeEntry {
+    TreeEntry { path: path.to_owned(), kind, uid: 0, gid: 0, mode: 0o750 }
+}
+
+fn file(path: &str, text: &str) -> TreeEntry {
+    entry(path, EntryKind::File(FileBytes(text.into())))
+}
+
+/// A start that mounts `source` at `/it`, with this shipment.
+fn shipping(mut spec: StartSpec, source: &str, read_only: bool, purpose: Purpose, tree: Vec<TreeEntry>) -> StartSpec {
+    let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
+    let host = MountSource::Host(HostPath { path: source.to_owned(), ..HostPath::default() });
+    container.options = vec![
+        ContainerOption::Mounts(vec![Mount { target: "/it".to_owned(), read_only, source: host }]),
+        ContainerOption::Shipments(vec![Shipment { source: source.to_owned(), purpose, tree: FileTree(tree) }]),
+    ];
+    spec
+}
+
+/// Runs it to its end, and returns the last line of its output.
+async fn last_line(host: &mut Host, spec: StartSpec) -> String {
+    let attempt = spec.attempt;
+    host.run(spec).await;
+    assert_eq!(host.exit(attempt).await, Exit::Code(0));
+    host.log(Some(1)).await.trim().to_owned()
+}
+
+#[tokio::test]
+async fn read_only_folder_arrives_with_modes_and_links_and_leaves_the_host_alone() {
+    let Some(image) = image("read_only_folder_arrives", &[]) else { return };
+    let mut host = Host::new().await;
+    let tree = vec![
+        entry("", EntryKind::Folder),
+        entry("bin", EntryKind::Folder),
+        file("bin/run", "#!/bin/sh\necho it runs\n"),
+        entry("run", EntryKind::Link("bin/run".to_owned())),
+    ];
+    let spec = shipping(host.spec(1, &image.name, "/it/run"), "/nonexistent/scripts", true, Purpose::Copy, tree);
+    assert_eq!(last_line(&mut host, spec).await, "it runs");
+    assert!(!fs::exists("/nonexistent").unwrap());
+}
+
+#[tokio::test]
+async fn writable_file_is_replaced_until_a_container_changes_it() {
+    let Some(image) = image("writable_file_is_replaced", &[]) else { return };
+    let mut host = Host::new().await;
+    let inquiry = Inquiry { stack: Some(StackName::new("t").unwrap()), names: [].into(), watch: false };
+    let steps = [("one", "", "one"), ("two", "", "two"), ("two", "echo mine > /it;", "mine"), ("three", "", "mine")];
+    for (attempt, (content, script, expect)) in (1..).zip(steps) {
+        let spec = host.spec(attempt, &image.name, &format!("{script} echo $(cat /it)"));
+        let spec = shipping(spec, "/nonexistent/app.yml", false, Purpose::Copy, vec![file("", content)]);
+        assert_eq!(last_line(&mut host, spec).await, expect);
+        assert_eq!(host.drivers.report(&inquiry).await.changed.len(), usize::from(expect == "mine"));
+    }
+    host.forget();
+    host.no_containers().await;
+    let changed = host.drivers.report(&inquiry).await.changed;
+    assert_eq!(fs::read_to_string(&changed[0].path).unwrap(), "mine\n", "a changed copy outlives its service");
+}
+
+#[tokio::test]
+async fn unchanged_copy_goes_with_its_last_allocation() {
+    let Some(image) = image("unchanged_copy_goes", &[]) else { return };
+    let mut host = Host::new().await;
+    let spec = shipping(host.spec(1, &image.name, "cat /it"), "/p/key", false, Purpose::Copy, vec![file("", "a\n")]);
+    assert_eq!(last_line(&mut host, spec).await, "a");
+    let copies = host.dir.path().join("files/t/web");
+    assert!(copies.exists());
+    host.forget();
+    until_true("the copy to be gone", PATIENCE, async || !copies.exists()).await;
+}
+
+#[tokio::test]
+async fn seed_fills_a_folder_once_and_never_replaces_lost_data() {
+    let Some(image) = image("seed_fills_a_folder_once", &[]) else { return };
+    let mut host = Host::new().await;
+    let folder = host.dir.path().join("project/data").display().to_string();
+    let seeded = |host: &Host, attempt, content| {
+        let spec = host.spec(attempt, &image.name, "echo $(cat /it/rows); echo more >> /it/rows");
+        shipping(spec, &folder, false, Purpose::Seed, vec![entry("", EntryKind::Folder), file("rows", content)])
+    };
+    for (attempt, content, expect) in [(1, "first\n", "first"), (2, "second\n", "first more")] {
+        let spec = seeded(&host, attempt, content);
+        assert_eq!(last_line(&mut host, spec).await, expect);
+    }
+    fs::remove_dir_all(&folder).unwrap();
+    host.start(StartSpec { data: [VolumeName(folder.clone())].into(), ..seeded(&host, 3, "third\n") });
+    let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+    assert!(why.contains(&format!("`dunlin volume rm {folder} --forget`")), "{why}");
+    assert!(!fs::exists(&folder).unwrap());
+}
+
+#[tokio::test]
+async fn subpath_mounts_a_part_of_a_volume_or_is_refused_by_an_old_engine() {
+    let Some(image) = image("subpath_mounts_a_part_of_a_volume", &[]) else { return };
+    let mut host = Host::new().await;
+    let name = format!("dunlin-test-subpath-{}", std::process::id());
+    let script = "/bin/busybox mkdir /v/part; echo inside > /v/part/x";
+    docker(&["run", "--rm", "-v", &format!("{name}:/v"), &image.name, "/bin/sh", "-c", script]).unwrap();
+    let mut spec = host.spec(1, &image.name, "cat /it/x");
+    let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
+    let source = MountSource::Volume(Volume { name: Some(name.clone()), ..Volume::default() });
+    container.options = vec![
+        ContainerOption::Mounts(vec![Mount { target: "/it".to_owned(), read_only: false, source }]),
+        ContainerOption::Subpaths([("/it".to_owned(), "part".to_owned())].into()),
+    ];
+    let api = docker(&["version", "--format", "{{.Server.APIVersion}}"]).unwrap();
+    if api.strip_prefix("1.").and_then(|minor| minor.parse().ok()) >= Some(45_u32) {
+        assert_eq!(last_line(&mut host, spec).await, "inside");
+    } else {
+        host.start(spec);
+        assert_eq!(host.failure().await, StartFailure::Other("volume.subpath needs Docker Engine 26 or later".into()));
+    }
+    host.forget();
+    host.no_containers().await;
+    docker(&["volume", "rm", &name]).unwrap();
+}

@@ -1,0 +1,51 @@
+//! Paths of the host in `volumes` of a service: makes them absolute, and notes how each was written.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use dunlin_core::storage::{PathUse, normalize};
+
+use super::merge::text;
+use super::rebase;
+use crate::tree::{Kind, Node};
+
+/// How the files write each path of the host, by its normalized form.
+pub(crate) type PathUses = BTreeMap<String, PathUse>;
+
+/// Replaces the relative paths in `volumes` of a service by `whole`, and adds all its paths to `uses`.
+pub(super) fn resolve(volumes: &mut Node, whole: &dyn Fn(&str) -> String, uses: &mut PathUses) {
+    let Kind::List(items) = &mut volumes.kind else { return };
+    for (path, usage) in items.iter_mut().filter_map(|item| short(item, whole).or_else(|| long(item, whole))) {
+        let known = uses.entry(normalize(&path)).or_default();
+        known.is_beside |= usage.is_beside;
+        known.may_create |= usage.may_create;
+        known.is_shared |= usage.is_shared;
+    }
+}
+
+fn short(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
+    let Kind::Scalar(scalar) = &mut item.kind else { return None };
+    let (source, rest) = scalar.text.split_once(':').filter(|(source, _)| source.starts_with(['.', '~', '/']))?;
+    let usage = PathUse { is_beside: source.starts_with('.'), may_create: true, is_shared: false };
+    let path = if source.starts_with('/') { source.into() } else { whole(source) };
+    scalar.text = format!("{path}:{rest}");
+    Some((path, usage))
+}
+
+fn long(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
+    item.get("type").filter(|kind| text(kind) == "bind")?;
+    let is_set = |section: &str, key: &str| {
+        item.get(section)
+            .and_then(|section| section.get(key))
+            .is_some_and(|flag| text(flag).eq_ignore_ascii_case("true"))
+    };
+    let usage = PathUse {
+        is_beside: !text(item.get("source")?).starts_with(['/', '~']),
+        may_create: is_set("bind", "create_host_path"),
+        is_shared: is_set("x-dunlin", "shared"),
+    };
+    let source = item.entries_mut().iter_mut().find(|entry| entry.key == "source")?;
+    rebase(&mut source.value, whole);
+    Some((text(&source.value).into(), usage))
+}

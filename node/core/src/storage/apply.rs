@@ -1,0 +1,89 @@
+//! Writes the treatment of each path into the specifications that mount it.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::{
+    Constraint, ContainerOption, FileTree, MountSource, Purpose, RevisionId, Service, ServiceName, Shipment, Workload,
+};
+use dunlin_gossip::wire::codec;
+
+use super::facts::normalize;
+use super::paths::Treatment;
+
+/// The services with their constraints and shipments. One whose paths are all [`Treatment::Own`] keeps its revision.
+pub(super) fn apply(
+    services: &BTreeMap<ServiceName, Service>,
+    treatments: &BTreeMap<String, Treatment>,
+) -> BTreeMap<ServiceName, Service> {
+    let mut services = services.clone();
+    services.values_mut().for_each(|service| apply_to(service, treatments));
+    renew_dependents(&mut services);
+    services
+}
+
+/// Updates the revisions that `depends_on` with `restart: true` names: a changed file restarts the dependents too.
+fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
+    let mut revisions: BTreeMap<ServiceName, RevisionId> = BTreeMap::new();
+    let mut entered = BTreeSet::new();
+    let mut open: Vec<ServiceName> = services.keys().cloned().collect();
+    // Depth first: a service comes up a second time, after everything that it names.
+    while let Some(name) = open.pop() {
+        let Some(service) = services.get_mut(&name).filter(|_| !revisions.contains_key(&name)) else { continue };
+        let named = service.spec.later.0.starting.0.after.iter_mut().filter(|first| first.revision.is_some());
+        if entered.insert(name.clone()) {
+            open.extend([name].into_iter().chain(named.map(|first| first.service.clone())));
+            continue;
+        }
+        for first in named {
+            first.revision = revisions.get(&first.service).copied().or(first.revision);
+        }
+        revisions.insert(name, RevisionId(hash64(&codec::encode(&service.spec))));
+    }
+}
+
+fn apply_to(service: &mut Service, treatments: &BTreeMap<String, Treatment>) {
+    let mut homed: BTreeSet<&str> = BTreeSet::new();
+    let mut trees: BTreeMap<&str, (Purpose, &FileTree)> = BTreeMap::new();
+    for mount in service.spec.workload.mounts_mut() {
+        let MountSource::Host(host) = &mut mount.source else { continue };
+        let Some((path, treatment)) = treatments.get_key_value(&normalize(&host.path)) else { continue };
+        let seed = match treatment {
+            Treatment::Own => continue,
+            Treatment::Copied(tree) => {
+                trees.insert(path, (Purpose::Copy, tree));
+                continue;
+            }
+            Treatment::Created { seed } => seed.as_ref().map(|tree| (path, tree)),
+            Treatment::Data { folders, seed } => {
+                homed.extend(folders.iter().map(String::as_str));
+                seed.as_ref().map(|(folder, tree)| (folder, tree))
+            }
+            Treatment::NewData { inside, seed, .. } => {
+                homed.extend(inside.iter().chain([path]).map(String::as_str));
+                seed.as_ref().map(|tree| (path, tree))
+            }
+        };
+        host.create = true;
+        trees.extend(seed.map(|(folder, tree)| (folder.as_str(), (Purpose::Seed, tree))));
+    }
+    // A global service has a folder of its own on each node.
+    if !service.mode.is_global() {
+        let present: BTreeSet<&str> = service.spec.constraints.iter().filter_map(Constraint::data).collect();
+        homed.retain(|folder| !present.contains(folder));
+        service.spec.constraints.extend(homed.into_iter().map(Constraint::on_data));
+    }
+    let shipment = |(source, (purpose, tree)): (&str, (Purpose, &FileTree))| Shipment {
+        source: source.to_string(),
+        purpose,
+        tree: tree.clone(),
+    };
+    if !trees.is_empty()
+        && service.spec.workload.shipments().is_empty()
+        && let Workload::Docker(image) = &mut service.spec.workload
+    {
+        image.options.push(ContainerOption::Shipments(trees.into_iter().map(shipment).collect()));
+    }
+}

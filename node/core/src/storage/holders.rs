@@ -1,0 +1,46 @@
+//! Which node has the data of a volume or folder that has no home yet.
+
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::VolumeName;
+
+use super::Obstacle;
+use super::facts::{Cluster, Finding, Kind, Survey};
+
+/// The nodes that have something of this name. The deploying node comes first.
+pub(super) fn holders<'a>(name: &VolumeName, cluster: &Cluster, survey: &'a Survey) -> Vec<(NodeId, &'a Finding)> {
+    let found = survey.iter().filter_map(|(node, report)| Some((*node, report.findings.get(name)?.as_ref()?)));
+    let mut found: Vec<(NodeId, &Finding)> = found.collect();
+    found.sort_by_key(|(node, _)| *node != cluster.me);
+    found
+}
+
+/// True if a node has looked for this name and does not have it.
+pub(super) fn is_missing_somewhere(name: &VolumeName, survey: &Survey) -> bool {
+    survey.values().any(|report| report.findings.get(name) == Some(&None))
+}
+
+/// True if two findings are the same file, or have the same content.
+pub(super) fn is_same(a: &Finding, b: &Finding) -> bool {
+    a.identity == b.identity || (a.digest.is_some() && a.digest == b.digest)
+}
+
+/// The node that has content of this name; else the only one that has the name at all; else none.
+///
+/// # Errors
+/// Several nodes have different content.
+pub(super) fn sole_holder(name: &VolumeName, cluster: &Cluster, survey: &Survey) -> Result<Option<NodeId>, Obstacle> {
+    let all = holders(name, cluster, survey);
+    let filled: Vec<_> = all.iter().filter(|(_, found)| found.kind != Kind::EmptyFolder).collect();
+    let Some((node, first)) = filled.first() else {
+        let first = all.first().filter(|(_, first)| all.iter().all(|(_, other)| other.identity == first.identity));
+        return Ok(first.map(|(node, _)| *node));
+    };
+    if filled.iter().all(|(_, other)| is_same(first, other)) {
+        return Ok(Some(*node));
+    }
+    let mut nodes: Vec<_> = filled.iter().map(|(node, _)| cluster.name(*node)).collect();
+    nodes.sort();
+    Err(Obstacle::SeveralHolders { volume: name.clone(), nodes })
+}

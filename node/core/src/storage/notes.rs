@@ -1,0 +1,333 @@
+//! What the author of a deploy is told about its data and files, and why a deploy is refused.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::limits::{MAX_FOLDER, MAX_SPEC};
+use dunlin_gossip::model::{ConstraintOp, FileTree, Service, ServiceKey, ServiceName, StackName, VolumeName};
+
+use super::FoundHome;
+use super::facts::{Cluster, Kind, LocalPath, Report, Survey, binds, copy_name};
+use super::paths::{Rules, Treatment, kind};
+use crate::request::listed;
+
+/// Endings by which a missing path looks like a file.
+const FILE_ENDINGS: [&str; 16] =
+    ["cfg", "cnf", "conf", "crt", "env", "ini", "json", "key", "pem", "sh", "sql", "toml", "txt", "xml", "yaml", "yml"];
+
+/// Something worth knowing about a deploy that is accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the line of each variant explains its fields")]
+pub enum Note {
+    /// A volume or folder exists on this node, which becomes its home.
+    Found { volume: VolumeName, node: String },
+    /// These nodes did not say whether they have a volume or folder that now begins empty.
+    NotAsked { volume: VolumeName, nodes: Vec<String> },
+    /// A volume or folder is not on the node that somebody calls its home.
+    NotThere { volume: VolumeName, node: String },
+    /// The node that somebody calls the home of a volume or folder did not say whether it has it.
+    NotChecked { volume: VolumeName, node: String },
+    /// These containers write to a volume or folder. Without any, its files changed in the last seconds.
+    BeingWritten { volume: VolumeName, node: String, containers: Vec<String> },
+    /// A path that looks like a file exists nowhere, and becomes a folder.
+    FolderForFile { path: String },
+    /// A path exists nowhere, and the file does not ask to create it.
+    Missing { path: String },
+    /// A service that may move writes to a path of which each node has its own.
+    EachNodesOwn { service: ServiceKey, path: String },
+    /// A path is missing beside the file, and keeps the content of the last deploy.
+    CopyKept { path: String },
+    /// A container has changed its copy of a file, which the deploy does not replace.
+    CopyChanged { service: ServiceKey, path: String, node: String, copy: String },
+    /// The content beside the file is not what the service gets: the folder is data on another host.
+    NotCopied { path: String, node: Option<String> },
+    /// The file is deployed from another folder, and its services keep the data that they have.
+    FolderKept { written: String, kept: String, node: String },
+    /// A service mounts another path where it had its data.
+    FolderLeft { written: String, left: String, node: String },
+    /// Docker Compose still runs containers of a project with the stack's name.
+    ComposeRuns(ComposeProject),
+}
+
+/// Why a deploy is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the line of each variant explains its fields")]
+pub enum Obstacle {
+    /// Several nodes have different data of this name.
+    SeveralHolders { volume: VolumeName, nodes: Vec<String> },
+    /// A path is too large to travel, or unreadable. It could be copied to `target`, or stay `here`.
+    CannotTravel { path: String, target: String, here: Option<String> },
+    /// A folder's path is too long for the key of its record.
+    PathTooLong { path: String },
+    /// Containers of Docker Compose still write to data that the deploy would mount.
+    ComposeWrites { volume: VolumeName, project: ComposeProject },
+}
+
+/// The containers that Docker Compose runs for a stack on one node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ComposeProject {
+    stack: StackName,
+    node: String,
+    containers: Vec<String>,
+}
+
+/// Notes on how paths are treated.
+pub(super) fn about_paths(
+    rules: &Rules<'_>,
+    treatments: &BTreeMap<String, Treatment>,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Vec<Note> {
+    let of_path = |(path, treatment): (&String, &Treatment)| {
+        about_path(rules, path.clone(), treatment, rules.deploy.paths.get(path).filter(|local| !local.usage.is_shared)?)
+    };
+    let mut notes: Vec<Note> = treatments.iter().filter_map(of_path).collect();
+    for (name, service) in services.iter().filter(|(_, service)| may_move(service)) {
+        let is_own_folder = |path: &String| {
+            let folders = rules.holders(path).into_iter().filter(|(_, found)| found.kind != Kind::Special);
+            treatments.get(path) == Some(&Treatment::Own) && folders.count() > 1
+        };
+        let written = binds(service).filter(|(.., mount)| !mount.read_only).map(|(path, ..)| path);
+        let service = ServiceKey { stack: rules.deploy.stack.clone(), service: name.clone() };
+        notes.extend(written.filter(is_own_folder).map(|path| Note::EachNodesOwn { service: service.clone(), path }));
+    }
+    notes
+}
+
+fn about_path(rules: &Rules<'_>, path: String, treatment: &Treatment, local: &LocalPath) -> Option<Note> {
+    let name = VolumeName(path.clone());
+    let was_asked = rules.survey.values().any(|report| report.findings.contains_key(&name));
+    let is_nowhere = was_asked && local.found.is_none() && rules.holders(&path).is_empty();
+    let looks_like_file = path.rsplit_once('.').is_some_and(|(_, ending)| FILE_ENDINGS.contains(&ending));
+    let is_filled = matches!(kind(local), Some(Kind::File | Kind::Folder));
+    let home = match treatment {
+        Treatment::Own => return is_nowhere.then_some(Note::Missing { path }),
+        Treatment::Copied(_) => return local.found.is_none().then_some(Note::CopyKept { path }),
+        Treatment::Created { .. } | Treatment::NewData { .. } if is_nowhere => {
+            return looks_like_file.then_some(Note::FolderForFile { path });
+        }
+        Treatment::Created { seed: None } | Treatment::NewData { home: None, .. } => return None,
+        Treatment::Created { seed: Some(_) } => None,
+        Treatment::NewData { home, .. } => *home,
+        Treatment::Data { folders, .. } => {
+            folders.iter().find_map(|folder| rules.cluster.homes.get(&VolumeName(folder.clone())).copied())
+        }
+    };
+    let is_used = match rules.before.seeds.get(path.as_str()) {
+        Some(seed) => local.tree.as_ref().map(FileTree::digest) == Some(seed.digest()),
+        None => home.is_none_or(|home| home == rules.cluster.me),
+    };
+    (is_filled && !is_used).then(|| Note::NotCopied { path, node: home.map(|home| rules.cluster.name(home)) })
+}
+
+/// True if a replica of a service can be on one node today and on another tomorrow.
+fn may_move(service: &Service) -> bool {
+    let mut constraints = service.spec.constraints.iter();
+    let is_tied = constraints.any(|constraint| {
+        let names_node = matches!(constraint.attribute.as_str(), "node.id" | "node.hostname");
+        (names_node && constraint.op == ConstraintOp::Equal) || constraint.data().is_some()
+    });
+    !service.mode.is_global() && !is_tied
+}
+
+/// Notes on volumes and folders that had no home, each with the node that has it, if one does.
+pub(super) fn about_found(
+    found: &BTreeMap<VolumeName, Option<NodeId>>,
+    cluster: &Cluster,
+    survey: &Survey,
+) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for (volume, node) in found {
+        if let Some(node) = *node {
+            notes.push(Note::Found { volume: volume.clone(), node: cluster.name(node) });
+            let containers = survey.get(&node).map(|report| writers(report, volume, false)).unwrap_or_default();
+            if !containers.is_empty() {
+                notes.push(Note::BeingWritten { volume: volume.clone(), node: cluster.name(node), containers });
+            }
+            continue;
+        }
+        let has_looked = |node: &NodeId| survey.get(node).is_some_and(|report| report.findings.contains_key(volume));
+        let silent = cluster.nodes.iter().filter(|(node, _)| !has_looked(node));
+        let nodes: Vec<String> = silent.map(|(_, name)| name.clone()).collect();
+        notes.extend((!nodes.is_empty()).then(|| Note::NotAsked { volume: volume.clone(), nodes }));
+    }
+    notes
+}
+
+/// The names of the containers that write to a volume: those of the stack's Compose project, or the others.
+fn writers(report: &Report, volume: &VolumeName, of_project: bool) -> Vec<String> {
+    let writing = report.containers.iter().filter(|container| container.writes.contains(volume));
+    writing.filter(|container| container.is_of_project == of_project).map(|container| container.name.clone()).collect()
+}
+
+/// Notes on copies that containers have changed, as far as the services still mount them.
+pub(super) fn about_copies(
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+    cluster: &Cluster,
+    survey: &Survey,
+) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for (node, copy) in survey.iter().flat_map(|(node, report)| report.changed.iter().map(move |copy| (node, copy))) {
+        let mut mounts = services.get(&copy.service).into_iter().flat_map(binds);
+        let mount = mounts.find(|(.., mount)| !mount.read_only && copy.path.ends_with(&copy_name(&mount.target)));
+        let Some((path, ..)) = mount else { continue };
+        let service = ServiceKey { stack: stack.clone(), service: copy.service.clone() };
+        notes.push(Note::CopyChanged { service, path, node: cluster.name(*node), copy: copy.path.clone() });
+    }
+    notes
+}
+
+/// Names what Docker Compose still runs. Two databases on the same files would damage them, so that case is an obstacle.
+pub(super) fn about_compose(
+    stack: &StackName,
+    found: &[FoundHome],
+    cluster: &Cluster,
+    survey: &Survey,
+) -> (Vec<Note>, Vec<Obstacle>) {
+    let (mut notes, mut obstacles) = (Vec::new(), Vec::new());
+    let mut told: Vec<Vec<String>> = Vec::new();
+    let mut reports: Vec<(&NodeId, &Report)> = survey.iter().collect();
+    // Nodes that share an engine report the same containers: the node with the data speaks for them.
+    reports.sort_by_key(|(node, _)| (!found.iter().any(|home| home.node == **node), **node != cluster.me));
+    for (node, report) in reports {
+        let running = report.containers.iter().filter(|container| container.is_of_project);
+        let containers: Vec<String> = running.map(|container| container.name.clone()).collect();
+        if containers.is_empty() {
+            continue;
+        }
+        let project =
+            ComposeProject { stack: stack.clone(), node: cluster.name(*node), containers: containers.clone() };
+        let homes = found.iter().map(|home| (&home.volume, &home.node)).chain(&cluster.homes);
+        let mut here = homes.filter(|(_, home)| *home == node).map(|(volume, _)| volume);
+        match here.find(|volume| !writers(report, volume, true).is_empty()) {
+            Some(volume) => obstacles.push(Obstacle::ComposeWrites { volume: volume.clone(), project }),
+            None if told.contains(&containers) => {}
+            None => notes.push(Note::ComposeRuns(project)),
+        }
+        told.push(containers);
+    }
+    (notes, obstacles)
+}
+
+/// The refusal of a path that cannot travel; `is_here` if the deploying node has it.
+pub(super) fn cannot_travel(path: &str, is_here: bool, cluster: &Cluster, survey: &Survey) -> Obstacle {
+    let target = survey.keys().find(|node| !is_here || **node != cluster.me);
+    let target = target.map_or_else(|| "NODE".to_string(), |node| cluster.name(*node));
+    Obstacle::CannotTravel { path: path.to_string(), target, here: is_here.then(|| cluster.name(cluster.me)) }
+}
+
+/// What somebody should know who calls a node the home of a volume or folder, by that node's report.
+#[must_use]
+pub fn check_home(volume: &VolumeName, node: String, report: Option<&Report>) -> Option<Note> {
+    let volume = volume.clone();
+    let Some((report, found)) = report.and_then(|report| Some((report, report.findings.get(&volume)?))) else {
+        return Some(Note::NotChecked { volume, node });
+    };
+    let Some(found) = found else { return Some(Note::NotThere { volume, node }) };
+    let containers = writers(report, &volume, false);
+    (found.is_changing || !containers.is_empty()).then_some(Note::BeingWritten { volume, node, containers })
+}
+
+/// A word as a shell reads it.
+fn quoted(word: &str) -> String {
+    let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"/._-".contains(&b));
+    if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+impl fmt::Display for ComposeProject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { stack, node, containers } = self;
+        let containers = listed(containers.clone());
+        write!(f, "Docker Compose still runs {containers} on {node}; stop that there: `docker compose -p {stack} down`")
+    }
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Found { volume, node } => write!(f, "{} is on {node}, so its services run there", volume.described()),
+            Self::NotAsked { volume, nodes } => write!(
+                f,
+                "{} begins empty, and {} did not answer; if its data is there: `dunlin volume home {} NODE`",
+                volume.described(),
+                listed(nodes.clone()),
+                quoted(&volume.0)
+            ),
+            Self::NotThere { volume, node } => {
+                write!(f, "{node} has no {}; its services wait until it is there", volume.described())
+            }
+            Self::NotChecked { volume, node } => write!(f, "{node} did not say whether it has {}", volume.described()),
+            Self::BeingWritten { volume, node, containers } => {
+                let by =
+                    if containers.is_empty() { String::new() } else { format!(" by {}", listed(containers.clone())) };
+                write!(
+                    f,
+                    "{} is being written to on {node}{by}; let that end before its services start",
+                    volume.described()
+                )
+            }
+            Self::FolderForFile { path } => {
+                write!(f, "{path} does not exist and becomes a folder; if a file is meant, create it and deploy again")
+            }
+            Self::Missing { path } => {
+                write!(f, "no node has {path}, so nothing starts with it; create it, or set bind.create_host_path")
+            }
+            Self::EachNodesOwn { service, path } => write!(
+                f,
+                "{service} writes to {path}, which is each node's own; to stay on one: `dunlin volume home {} NODE`",
+                quoted(path)
+            ),
+            Self::CopyKept { path } => write!(f, "{path} does not exist here, so the content of the last deploy stays"),
+            Self::CopyChanged { service, path, node, copy } => write!(
+                f,
+                "{service} has changed {path} on {node}, and that version is kept; to take yours, remove {} there and \
+                 run `dunlin restart {service}`",
+                quoted(copy)
+            ),
+            Self::NotCopied { path, node } => {
+                let node = node.as_deref().unwrap_or("the nodes");
+                write!(
+                    f,
+                    "{path} is data on {node} and is not copied from here; mount it :ro to have deploys replace it"
+                )
+            }
+            Self::FolderKept { written, kept, node } => write!(
+                f,
+                "the stack keeps its data in {kept} on {node}, not in {written}; to change that: `dunlin volume home {} NODE`",
+                quoted(written)
+            ),
+            Self::FolderLeft { written, left, node } => {
+                write!(f, "{written} takes the place of {left}, whose data stays on {node}")
+            }
+            Self::ComposeRuns(project) => project.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SeveralHolders { volume, nodes } => write!(
+                f,
+                "{} has different data on {}; choose one with `dunlin volume home {} NODE` and deploy again",
+                volume.described(),
+                listed(nodes.clone()),
+                quoted(&volume.0)
+            ),
+            Self::CannotTravel { path, target, here } => {
+                let (most, word) = (MAX_SPEC / 1_024, quoted(path));
+                write!(f, "{path} is too large to travel ({most} KiB a service) or cannot be read; ")?;
+                write!(f, "copy it with `rsync -aR {word} {target}:/` to each node that may run it")?;
+                here.as_ref().map_or(Ok(()), |here| write!(f, ", or stay here with `dunlin volume home {word} {here}`"))
+            }
+            Self::PathTooLong { path } => {
+                write!(f, "{path} is too long for a folder with a home; use a path of at most {MAX_FOLDER} bytes")
+            }
+            Self::ComposeWrites { volume, project } => write!(f, "{} is in use: {project}", volume.described()),
+        }
+    }
+}

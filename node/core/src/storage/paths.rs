@@ -1,0 +1,301 @@
+//! The rule for one mounted path of the host. `docs/src/design/storage.md` has it as a table.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::limits::MAX_FOLDER;
+use dunlin_gossip::model::{FileTree, VolumeName};
+
+use super::before::Before;
+use super::facts::{Cluster, Finding, Kind, LocalPath, Survey, binds, is_within, lineage};
+use super::holders::{holders, is_missing_somewhere, is_same, sole_holder};
+use super::{Deploy, Obstacle, notes};
+
+/// The first bytes of an SQLite database.
+const SQLITE: &[u8] = b"SQLite format 3\0";
+
+/// What becomes of a mounted path.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Treatment {
+    /// Each node mounts what it has there. A node that has nothing refuses the replica.
+    Own,
+    /// Each node creates the folder if it is missing, and fills it with the seed. It has no home.
+    Created { seed: Option<FileTree> },
+    /// The content travels, and each node mounts its copy.
+    Copied(FileTree),
+    /// It is, or lies in, a folder with a home. The service runs where all these folders are.
+    Data { folders: BTreeSet<String>, seed: Option<(String, FileTree)> },
+    /// It gets a home now: this node, or else the first that claims a replica. The folders with a home inside it count too.
+    NewData { home: Option<NodeId>, inside: BTreeSet<String>, seed: Option<FileTree> },
+}
+
+/// How the services of a deploy mount one path.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// Some service may write to it.
+    pub(super) is_written: bool,
+    /// Some service that is not global may write to it, so that it has to stay in one place.
+    is_state: bool,
+    /// Some service has several replicas.
+    has_replicas: bool,
+    /// Some service has constraints of its author's.
+    is_constrained: bool,
+}
+
+/// Everything that the rule looks at.
+#[derive(Debug)]
+pub(super) struct Rules<'a> {
+    pub(super) deploy: &'a Deploy,
+    pub(super) cluster: &'a Cluster,
+    pub(super) survey: &'a Survey,
+    pub(super) before: Before<'a>,
+    pub(super) usage: BTreeMap<String, Usage>,
+    /// Folders that have a home, or get one.
+    folders: BTreeSet<String>,
+}
+
+impl<'a> Rules<'a> {
+    pub(super) fn new(deploy: &'a Deploy, cluster: &'a Cluster, survey: &'a Survey) -> Self {
+        let mut usage: BTreeMap<String, Usage> = BTreeMap::new();
+        for service in deploy.services.values() {
+            for (path, _, mount) in binds(service) {
+                let usage = usage.entry(path).or_default();
+                usage.is_written |= !mount.read_only;
+                usage.is_state |= !mount.read_only && !service.mode.is_global();
+                usage.has_replicas |= service.mode.count().is_some_and(|count| count > 1);
+                usage.is_constrained |= service.spec.constraints.iter().any(|constraint| constraint.data().is_none());
+            }
+        }
+        let before = Before::of(cluster);
+        let recorded = cluster.homes.keys().filter(|volume| volume.is_folder()).map(|volume| volume.0.clone());
+        let folders = recorded.chain(before.data.iter().cloned()).collect();
+        Self { deploy, cluster, survey, before, usage, folders }
+    }
+
+    /// The paths about which the nodes have to be asked.
+    pub(super) fn open_paths(&self) -> Vec<String> {
+        let is_open = |path: &str, usage: &Usage| {
+            let Some(local) = self.deploy.paths.get(path).filter(|local| !local.usage.is_shared) else { return false };
+            if self.folders.contains(path) && kind(local) == Some(Kind::File) {
+                return true;
+            }
+            if self.before.copies.contains_key(path) {
+                return usage.is_written || local.tree.is_none();
+            }
+            self.settled(path, *usage, local).is_none()
+        };
+        self.usage.iter().filter(|(path, usage)| is_open(path, usage)).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Treats every path. A folder comes before the paths inside it, which follow it if it gets a home.
+    pub(super) fn treat_all(mut self) -> Result<BTreeMap<String, Treatment>, Vec<Obstacle>> {
+        let (mut treatments, mut obstacles) = (BTreeMap::new(), Vec::new());
+        for (path, usage) in self.usage.clone() {
+            match self.treat(&path, usage, &treatments) {
+                Ok(treatment) => {
+                    if matches!(treatment, Treatment::NewData { .. }) {
+                        self.folders.insert(path.clone());
+                    }
+                    treatments.insert(path, treatment);
+                }
+                Err(obstacle) => obstacles.push(obstacle),
+            }
+        }
+        if obstacles.is_empty() { Ok(treatments) } else { Err(obstacles) }
+    }
+
+    fn treat(&self, path: &str, usage: Usage, above: &BTreeMap<String, Treatment>) -> Result<Treatment, Obstacle> {
+        let unknown = LocalPath::default();
+        let local = self.deploy.paths.get(path);
+        if let Some(mut settled) = self.settled(path, usage, local.unwrap_or(&unknown)) {
+            if let Treatment::Data { seed: seed @ None, .. } = &mut settled {
+                *seed = lineage(path).find_map(|folder| match above.get(folder) {
+                    Some(Treatment::NewData { seed: Some(tree), .. }) => Some((folder.to_string(), tree.clone())),
+                    _ => None,
+                });
+            }
+            return Ok(settled);
+        }
+        match local {
+            None => Ok(Treatment::Own),
+            Some(local) if local.usage.is_beside => self.beside(path, self.with_folders_inside(path, usage), local),
+            Some(local) => self.absolute(path, usage, local),
+        }
+    }
+
+    /// The treatment that follows from the file, the records and the last deploy, if they are enough.
+    fn settled(&self, path: &str, usage: Usage, local: &LocalPath) -> Option<Treatment> {
+        if local.usage.is_shared {
+            return Some(Treatment::Own);
+        }
+        let mut folders: BTreeSet<String> =
+            lineage(path).filter(|folder| self.folders.contains(*folder)).map(ToString::to_string).collect();
+        if self.is_mistaken_folder(path, local) {
+            folders.remove(path);
+        }
+        if !folders.is_empty() {
+            folders.extend(self.folders_inside(path));
+            let seed = |folder: &str| Some((folder.to_string(), (*self.before.seeds.get(folder)?).clone()));
+            return Some(Treatment::Data { folders, seed: lineage(path).find_map(seed) });
+        }
+        if self.before.own.contains(path) {
+            return Some(Treatment::Own);
+        }
+        let travels_now = kind(local) == Some(Kind::File) || (kind(local) == Some(Kind::Folder) && !usage.is_written);
+        let seed = self.before.seeds.get(path).map(|tree| (*tree).clone());
+        (self.before.created.contains(path) && !travels_now).then_some(Treatment::Created { seed })
+    }
+
+    /// True if an earlier deploy lacked this file and had a folder created in its place, which is still empty.
+    fn is_mistaken_folder(&self, path: &str, local: &LocalPath) -> bool {
+        let name = VolumeName(path.to_string());
+        let is_empty_at = |home: &NodeId| {
+            let found = self.survey.get(home).and_then(|report| report.findings.get(&name)?.as_ref());
+            let was_replaced = !self.survey.contains_key(home) && self.before.copies.contains_key(path);
+            was_replaced || found.is_some_and(|found| found.kind == Kind::EmptyFolder)
+        };
+        kind(local) == Some(Kind::File) && self.cluster.homes.get(&name).is_none_or(is_empty_at)
+    }
+
+    fn folders_inside(&self, path: &str) -> BTreeSet<String> {
+        let after = self.folders.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
+        after.take_while(|other| other.starts_with(path)).filter(|other| is_within(other, path)).cloned().collect()
+    }
+
+    /// A folder holds state if a folder inside it does: a copy of it would never show what is written there.
+    fn with_folders_inside(&self, path: &str, usage: Usage) -> Usage {
+        let after = self.usage.range::<str, _>((Bound::Excluded(path), Bound::Unbounded));
+        let mut inside = after.take_while(|(other, _)| other.starts_with(path));
+        let is_folder = |other: &str| self.deploy.paths.get(other).and_then(kind) != Some(Kind::File);
+        let has_state = inside.any(|(other, usage)| is_within(other, path) && usage.is_state && is_folder(other));
+        Usage { is_written: usage.is_written || has_state, is_state: usage.is_state || has_state, ..usage }
+    }
+
+    /// A path such as `/srv/media` or `/var/run/docker.sock`. It never travels.
+    fn absolute(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        if !is_missing_somewhere(&VolumeName(path.to_string()), self.survey) {
+            return Ok(Treatment::Own);
+        }
+        match self.holders(path).as_slice() {
+            [] => self.missing(path, usage, local),
+            [(node, found)] if usage.is_state && matches!(found.kind, Kind::Folder | Kind::EmptyFolder) => {
+                self.new_data(path, Some(*node), None)
+            }
+            _ => Ok(Treatment::Own),
+        }
+    }
+
+    /// A path such as `./data` or `./nginx.conf`.
+    fn beside(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        let holders = self.holders(path);
+        let has_content = holders.iter().any(|(_, found)| found.kind != Kind::EmptyFolder);
+        let has_no_folder = holders.iter().any(|(_, found)| matches!(found.kind, Kind::File | Kind::Special));
+        match (kind(local), self.before.copies.get(path)) {
+            (Some(Kind::Special), _) => Ok(Treatment::Own),
+            // The Compose file came without what lies beside it.
+            (None, Some(tree)) => Ok(Treatment::Copied((*tree).clone())),
+            (None, None) if holders.is_empty() => self.missing(path, usage, local),
+            (None, None) if has_no_folder || !usage.is_written => Ok(Treatment::Own),
+            (Some(Kind::File), _) => self.file(path, usage, local),
+            (Some(Kind::EmptyFolder), None) if !usage.is_written && has_content => Ok(Treatment::Own),
+            (Some(Kind::EmptyFolder | Kind::Folder), _) if !usage.is_written => self.copy(path, local),
+            (None | Some(Kind::EmptyFolder | Kind::Folder), _) => self.written_folder(path, usage, local),
+        }
+    }
+
+    /// A path that no node has.
+    fn missing(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        match (local.usage.may_create, usage.is_state) {
+            (false, _) => Ok(Treatment::Own),
+            (true, false) => Ok(Treatment::Created { seed: None }),
+            (true, true) => self.new_data(path, None, None),
+        }
+    }
+
+    /// A single file travels, unless it holds a program's state and this node can stay its home.
+    fn file(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        let bytes = local.tree.as_ref().and_then(FileTree::as_file);
+        let is_state = usage.is_state && bytes.is_none_or(|bytes| bytes.is_empty() || bytes.starts_with(SQLITE));
+        if is_state && !self.before.copies.contains_key(path) && self.is_on_this_node(path, local) {
+            return self.new_data(path, Some(self.cluster.me), None);
+        }
+        self.copy(path, local)
+    }
+
+    /// Content that travels as a copy, unless the nodes have their own.
+    fn copy(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        let holders = self.holders(path);
+        let differs = holders.iter().any(|(_, other)| local.found.as_ref().is_none_or(|own| !is_same(own, other)));
+        match &local.tree {
+            Some(_) if differs && self.is_everywhere(path) && !self.before.copies.contains_key(path) => {
+                Ok(Treatment::Own)
+            }
+            Some(tree) => Ok(Treatment::Copied(tree.clone())),
+            None => self.copied_by_hand(path, local),
+        }
+    }
+
+    /// Content that cannot travel. The deploy goes on once another node has it, or if there is no other node.
+    fn copied_by_hand(&self, path: &str, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        let is_here = self.is_on_this_node(path, local);
+        let mut filled = self.holders(path).into_iter().filter(|(_, found)| found.kind != Kind::EmptyFolder);
+        if filled.any(|(node, _)| !is_here || node != self.cluster.me || self.cluster.nodes.len() == 1) {
+            return Ok(Treatment::Own);
+        }
+        Err(notes::cannot_travel(path, is_here, self.cluster, self.survey))
+    }
+
+    /// A folder beside the file that a service writes to, and that exists here or on a node.
+    fn written_folder(&self, path: &str, usage: Usage, local: &LocalPath) -> Result<Treatment, Obstacle> {
+        let is_filled = kind(local) == Some(Kind::Folder);
+        if self.is_everywhere(path) && (usage.has_replicas || !usage.is_state) {
+            return Ok(Treatment::Own);
+        }
+        if !usage.is_state {
+            return match &local.tree {
+                None if is_filled => self.copied_by_hand(path, local),
+                tree => Ok(Treatment::Created { seed: tree.clone().filter(|_| is_filled) }),
+            };
+        }
+        let holder = sole_holder(&VolumeName(path.to_string()), self.cluster, self.survey)?;
+        if self.holders(path).iter().any(|(_, found)| found.kind != Kind::EmptyFolder) {
+            return self.new_data(path, holder, None);
+        }
+        match &local.tree {
+            Some(tree) if is_filled => self.new_data(path, None, Some(tree.clone())),
+            None if is_filled => Err(notes::cannot_travel(path, false, self.cluster, self.survey)),
+            // Somebody may have prepared the empty folder with an owner. Constraints say more about the place than it does.
+            Some(_) | None => self.new_data(path, holder.filter(|_| !usage.is_constrained), None),
+        }
+    }
+
+    fn new_data(&self, path: &str, home: Option<NodeId>, seed: Option<FileTree>) -> Result<Treatment, Obstacle> {
+        if path.len() > MAX_FOLDER {
+            return Err(Obstacle::PathTooLong { path: path.to_string() });
+        }
+        Ok(Treatment::NewData { home, inside: self.folders_inside(path), seed })
+    }
+
+    pub(super) fn holders(&self, path: &str) -> Vec<(NodeId, &'a Finding)> {
+        holders(&VolumeName(path.to_string()), self.cluster, self.survey)
+    }
+
+    /// True if several nodes answered, and each has content at a path.
+    fn is_everywhere(&self, path: &str) -> bool {
+        let filled = self.holders(path).iter().filter(|(_, found)| found.kind != Kind::EmptyFolder).count();
+        filled > 1 && filled == self.survey.len()
+    }
+
+    /// True if the command line and the agent that takes the deploy see the same file.
+    fn is_on_this_node(&self, path: &str, local: &LocalPath) -> bool {
+        let is_own = |found: &Finding| local.found.as_ref().is_some_and(|own| own.identity == found.identity);
+        self.holders(path).first().is_some_and(|(node, found)| *node == self.cluster.me && is_own(found))
+    }
+}
+
+pub(super) fn kind(local: &LocalPath) -> Option<Kind> {
+    local.found.as_ref().map(|found| found.kind)
+}
