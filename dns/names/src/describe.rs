@@ -48,13 +48,15 @@ impl Zone {
 
     /// The service that labels lead to, and where its own begin.
     pub(crate) fn subject(&self, labels: &[String]) -> Option<(&Service, usize)> {
-        let (service, stack, at) = match labels {
-            [.., service, stack, _, last] if last == "node" => (&**service, stack, labels.len() - 4),
-            [service, proto, stack] if protocol(proto).is_some() => (service.strip_prefix('_')?, stack, 0),
-            [.., service, stack] => (&**service, stack, labels.len() - 2),
-            _ => return None,
+        let (front, service) = match labels {
+            [below @ .., stack, _, last] if last == "node" && !below.is_empty() => self.split_service(below, stack)?,
+            [service, proto, stack] if protocol(proto).is_some() => {
+                return Some((self.service(service.strip_prefix('_')?, stack)?, 0));
+            }
+            [below @ .., stack] => self.split_service(below, stack)?,
+            [] => return None,
         };
-        Some((self.service(service, stack)?, at))
+        Some((service, front.len()))
     }
 
     /// A name as people type it: what does not end with a dot and lies outside is meant within the zone. A service or a
@@ -67,15 +69,17 @@ impl Zone {
         if is_whole {
             return name;
         }
-        let name = replica(text).unwrap_or(name);
+        let name = self.replica(text).unwrap_or(name);
         let labels: Vec<&str> = name.labels().iter().map(String::as_str).collect();
         self.origin.prefixed(&labels)
     }
-}
 
-/// The name, within the zone, of what is written `stack/service` or `stack/service.slot`.
-fn replica(text: &str) -> Option<Fqdn> {
-    let (stack, service) = text.split_once('/')?;
-    let (service, slot) = service.split_once('.').unwrap_or((service, ""));
-    Some(Fqdn::from_labels([slot, service, stack].map(str::as_bytes)))
+    /// The name, within the zone, of what is written `stack/service` or `stack/service.slot`.
+    fn replica(&self, text: &str) -> Option<Fqdn> {
+        let (stack, rest) = text.split_once('/')?;
+        let splits = rest.rmatch_indices('.').filter_map(|(at, _)| Some((rest.get(..at)?, rest.get(at + 1..)?)));
+        let known = [(rest, "")].into_iter().chain(splits).find(|(service, _)| self.service(service, stack).is_some());
+        let (service, slot) = known.or_else(|| rest.split_once('.')).unwrap_or((rest, ""));
+        Some(Fqdn::from_labels([slot].into_iter().chain(service.split('.')).chain([stack]).map(str::as_bytes)))
+    }
 }

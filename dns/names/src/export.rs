@@ -38,8 +38,8 @@ impl Zone {
     }
 
     fn export_service(&self, held: &Service, names: &mut BTreeSet<Fqdn>) {
-        let (base, about) = ([held.service(), held.stack()], held.about());
-        let mut put = |front: &[&str]| names.insert(self.origin.prefixed(&base).prefixed(front));
+        let (base, about) = (held.name_below(&self.origin), held.about());
+        let mut put = |front: &[&str]| names.insert(base.prefixed(front));
         put(&[]);
         put(&["nearest"]);
         for slot in 1..=about.replicas {
@@ -84,7 +84,7 @@ impl Zone {
                 names.insert(self.origin.prefixed(&[&service, &protocol, held.stack()]));
             }
             if let Some(host) = self.nodes.get(&instance.node) {
-                names.insert(self.origin.prefixed(&[held.service(), held.stack(), &host.name, "node"]));
+                names.insert(held.name_below(&self.node_fqdn(&host.name)));
             }
         }
     }

@@ -130,10 +130,12 @@ impl Zone {
                 let (port, instances) = (Port::Named(None, proto), held.instances().iter().collect());
                 Found::Service(Asked::of(held, instances, port, Order::All, Subject::Service))
             }
-            [front @ .., service, stack] => match self.service(service, stack) {
-                Some(held) => self.find_instances(front, held, true, held.instances().iter().collect()),
-                None => Found::Nothing,
-            },
+            [below @ .., stack] => {
+                let found = self.split_service(below, stack);
+                let found = found
+                    .map(|(front, held)| self.find_instances(front, held, true, held.instances().iter().collect()));
+                self.or_parent(found, below, stack)
+            }
         }
     }
 
@@ -148,13 +150,22 @@ impl Zone {
             [] => Found::Host(host),
             [stack] if self.runs_on(*id, stack) => Found::Empty,
             [_] => Found::Nothing,
-            [front @ .., service, stack] => match self.service(service, stack).filter(|held| runs_here(held)) {
-                Some(held) => {
-                    let here = held.instances().iter().filter(|instance| instance.node == *id);
-                    self.find_instances(front, held, false, here.collect())
-                }
-                None => Found::Nothing,
-            },
+            [below @ .., stack] => {
+                let found =
+                    self.split_service(below, stack).filter(|(_, held)| runs_here(held)).map(|(front, held)| {
+                        let here = held.instances().iter().filter(|instance| instance.node == *id);
+                        self.find_instances(front, held, false, here.collect())
+                    });
+                if self.runs_on(*id, stack) { self.or_parent(found, below, stack) } else { Found::Nothing }
+            }
+        }
+    }
+
+    /// A name at which no service was found still exists if a dotted service lies below it.
+    fn or_parent<'a>(&self, found: Option<Found<'a>>, labels: &[String], stack: &str) -> Found<'a> {
+        match found {
+            None | Some(Found::Nothing) if self.parents.contains(labels, stack) => Found::Empty,
+            found => found.unwrap_or(Found::Nothing),
         }
     }
 

@@ -146,13 +146,13 @@ impl Zone {
     /// ports at other addresses; on one node it has one address.
     pub(crate) fn target(&self, service: &Service, instance: &Instance) -> Fqdn {
         let slot = slot_label(self, instance.slot);
-        let of_slot = [&slot, service.service(), service.stack()];
+        let of_slot = |base: &Fqdn| service.name_below(base).prefixed(&[&slot]);
         let host =
             self.nodes.get(&instance.node).filter(|host| self.node_names.get(&host.name) == Some(&instance.node));
         match (instance.slot, host) {
-            (Slot::Number(_) | Slot::Run(..), Some(host)) => self.node_fqdn(&host.name).prefixed(&of_slot),
+            (Slot::Number(_) | Slot::Run(..), Some(host)) => of_slot(&self.node_fqdn(&host.name)),
             // A node's own slot is there only; who has no name of its own cannot be told apart.
-            (Slot::Node(_), _) | (_, None) => self.origin.prefixed(&of_slot),
+            (Slot::Node(_), _) | (_, None) => of_slot(&self.origin),
         }
     }
 

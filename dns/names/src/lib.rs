@@ -12,6 +12,7 @@ mod answer;
 mod change;
 mod choice;
 mod describe;
+mod dotted;
 mod export;
 mod find;
 mod instances;

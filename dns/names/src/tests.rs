@@ -1076,3 +1076,47 @@ fn what_stops_waits_for_the_longest_ttl_that_is_taken_and_no_longer() {
     let waits = [0, 5, Naming::MAX_TTL, 3_600].map(|ttl| overtime(Naming { ttl }).as_secs());
     assert_eq!(waits, [0, 5, Naming::MAX_TTL.into(), Naming::MAX_TTL.into()]);
 }
+
+fn zone_with(services: &[&str]) -> Zone {
+    let mut zone = zone();
+    for service in services {
+        let instances = vec![instance(3, Some(8003))];
+        zone.apply(&NameChange::Service { about: About::default(), service: key(service), instances });
+    }
+    zone
+}
+
+#[test]
+fn dotted_service_answers_under_its_labels() {
+    let zone = zone_with(&["API.v2.test", "admin.web"]);
+    let check = |name: &str, wanted, expected: &[&str]| {
+        assert_eq!(found(&zone, &alloc::format!("{name}.dunlin.internal"), wanted), expected, "{name}");
+    };
+    for name in ["api.v2.test.shop", "3.api.v2.test.shop", "3.api.v2.test.shop.n3.node", "admin.web.shop"] {
+        check(name, Wanted::A, &["10.0.0.3"]);
+    }
+    check("_http._tcp.api.v2.test.shop", Wanted::Srv, &["8003 3.api.v2.test.shop.n3.node.dunlin.internal."]);
+    check("2.web.shop", Wanted::A, &["10.0.0.2"]);
+    check("other.v2.test.shop", Wanted::A, &["NoName"]);
+    assert_eq!(zone.typed("shop/admin.web"), Fqdn::parse("admin.web.shop.dunlin.internal"));
+    assert_eq!(zone.typed("shop/admin.web.3"), Fqdn::parse("3.admin.web.shop.dunlin.internal"));
+    assert!(zone.export().iter().any(|record| record.name == zone.typed("shop/admin.web")));
+}
+
+#[test]
+fn name_above_dotted_services_exists_until_last_one_goes() {
+    let mut zone = zone_with(&["a.test", "b.test", "b.test"]);
+    for (service, expected) in [("a.test", "NoData"), ("b.test", "NoName")] {
+        zone.apply(&NameChange::ServiceGone(key(service)));
+        assert_eq!(found(&zone, "test.shop.dunlin.internal", Wanted::A), [expected], "without {service}");
+    }
+}
+
+#[test]
+fn service_named_like_reserved_label_answers() {
+    let names = ["node", "rr", "nearest", "17"];
+    let zone = zone_with(&names);
+    for name in names.iter().flat_map(|name| [alloc::format!("{name}.shop"), alloc::format!("3.{name}.shop.n3.node")]) {
+        assert_eq!(found(&zone, &alloc::format!("{name}.dunlin.internal"), Wanted::A), ["10.0.0.3"], "{name}");
+    }
+}

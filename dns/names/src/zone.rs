@@ -15,13 +15,14 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ServiceKey, Slot};
 
 use crate::change::{About, Instance, NameChange, restate};
+use crate::dotted::Parents;
 use crate::name::Fqdn;
 use crate::near::Classes;
 use crate::packed::Packed;
 use crate::stacks::Stacks;
 use crate::table::{Keyed, Table};
 
-/// Labels that no service or stack answers under directly below the zone: they have a meaning of their own.
+/// Labels that no stack may have as its name: they have a meaning of their own.
 pub const RESERVED: [&str; 3] = ["node", "rr", "nearest"];
 
 /// A node as names see it.
@@ -137,6 +138,7 @@ pub struct Zone {
     /// By service and stack as they stand in a packet, case-folded.
     pub(crate) services: Table<Service>,
     pub(crate) stacks: Stacks,
+    pub(crate) parents: Parents,
     /// What names below a node need to know without looking at all services.
     runs: Table<Runs>,
     pub(crate) nodes: Arc<BTreeMap<NodeId, Arc<Host>>>,
@@ -167,6 +169,7 @@ impl Zone {
             serial: 1,
             services: Table::default(),
             stacks: Stacks::default(),
+            parents: Parents::default(),
             runs: Table::default(),
             nodes: Arc::default(),
             node_names: Arc::default(),
@@ -282,7 +285,7 @@ impl Zone {
         let held = self.services.get(&key).cloned();
         self.recount(&stack, held.as_ref().map(Service::instances).unwrap_or_default(), &instances);
         self.stacks.change(&stack, held.as_ref().map(Service::instances), Some(&instances));
-        if let Some(held) = held {
+        if let Some(held) = &held {
             self.forget_addresses(&key, held.instances(), &instances);
         }
         let hash = hash64(&key);
@@ -301,7 +304,11 @@ impl Zone {
         }
         let packed = Packed::of(&key, &instances, about.naming.ttl);
         instances.shrink_to_fit();
-        self.services.insert(Service { told: Arc::new(Told { key: service.clone(), about, instances }), packed });
+        let service = Service { told: Arc::new(Told { key: service.clone(), about, instances }), packed };
+        if held.is_none() {
+            self.parents.add(&service);
+        }
+        self.services.insert(service);
     }
 
     /// Keeps how many instances of a stack each node runs.
@@ -356,6 +363,7 @@ impl Zone {
     fn remove_service(&mut self, service: &ServiceKey) {
         let Some(held) = self.told(service).cloned() else { return };
         self.services.remove(held.packed.key());
+        self.parents.remove(&held);
         self.forget_addresses(held.packed.key(), held.instances(), &[]);
         self.recount(held.stack(), held.instances(), &[]);
         self.stacks.change(held.stack(), Some(held.instances()), None);
@@ -420,7 +428,7 @@ impl Zone {
                 // An instance without a reachable port has no name either.
                 held.instances().iter().find(|i| i.slot == *slot && i.address == address && !i.ports.is_empty())?;
                 ttl = ttl.min(held.about().naming.ttl);
-                Some(self.origin.prefixed(&[&slot_label(self, *slot), held.service(), held.stack()]))
+                Some(held.name_below(&self.origin).prefixed(&[&slot_label(self, *slot)]))
             })
             .collect();
         names.sort_unstable();
