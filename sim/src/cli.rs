@@ -114,7 +114,9 @@ pub fn parse_file(name: &str, text: &str) -> Result<Scenario, String> {
     let folder = Path::new(name).parent().unwrap_or_else(|| Path::new(""));
     parse_with(name, text, &|file| {
         let path = std::path::absolute(folder.join(file)).map_err(|e| format!("{file}: {e}"))?;
-        let text = std::fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let bytes = std::fs::read(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let text =
+            dunlin_compose::decode_compose(&bytes).map_err(|e| format!("{}: {e}; {}", path.display(), e.remedy()))?;
         Ok((path.display().to_string(), text))
     })
 }

@@ -113,7 +113,7 @@ fn what_waits_for_a_job_begins_behind_it_and_its_old_version_runs_until_then() {
     for version in 1..=2 {
         let done = cluster.deploy(0, &migrated(&said, version), &[]);
         let warned = text(&done.stderr);
-        assert!(done.status.success() && warned.contains("runs as a job"), "{warned}");
+        assert!(done.status.success(), "{warned}");
         let lines = || std::fs::read_to_string(&said).unwrap_or_default();
         let count = |what: &str| lines().lines().filter(|line| *line == format!("{what} {version}")).count();
         // By then it would have begun as well, did it not wait.

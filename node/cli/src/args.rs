@@ -5,6 +5,7 @@ mod dns;
 mod exec;
 mod foreign;
 mod node;
+mod project;
 mod replicas;
 mod rollout;
 mod run;
@@ -21,6 +22,7 @@ pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use foreign::hinted;
 pub(crate) use node::{Labels, Node, OrderOptions};
+pub(crate) use project::ProjectOptions;
 pub(crate) use replicas::{Restart, Scale};
 pub(crate) use rollout::{History, Rollback, Rollout, RolloutStatus};
 pub(crate) use run::Run;
@@ -315,10 +317,12 @@ pub(crate) struct Durability {
 /// `dunlin deploy`
 #[derive(Debug, Args)]
 pub(crate) struct Deploy {
-    /// The Compose file; `-` reads standard input [default: compose.yaml or docker-compose.yml, and
-    /// compose.override.yaml over it]
+    /// A Compose file, or `-` for standard input; repeat to merge more [default: those that COMPOSE_FILE names, or
+    /// compose.yaml or docker-compose.yml here or in a folder above, with compose.override.yaml]
     #[arg(short, long, value_name = "FILE")]
-    pub(crate) file: Option<PathBuf>,
+    pub(crate) file: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) project: ProjectOptions,
     /// The stack's name [default: COMPOSE_PROJECT_NAME, the file's `name:`, or its folder's name]
     #[arg(long, value_name = "S")]
     pub(crate) stack: Option<String>,

@@ -26,14 +26,16 @@ pub struct Dotenv {
     pub warnings: Vec<Problem>,
 }
 
-/// Reads a `.env` file. `given` answers for the variables that come first.
+/// Reads `.env` files, of which the later ones win. `given` answers for the variables that come first.
 ///
 /// # Errors
-/// All problems of the file, sorted by place, at least one.
-pub fn dotenv(source: Source<'_>, given: &dyn Fn(&str) -> Option<String>) -> Result<Dotenv, Vec<Problem>> {
-    let mut log = Log::new(source.file);
-    let mut found = Found::new();
-    read((source.text, 0), given, &mut { MAX_EXPANDED }, &mut found, &mut log);
+/// All problems of the files, sorted by place, at least one.
+pub fn dotenv(sources: &[Source<'_>], given: &dyn Fn(&str) -> Option<String>) -> Result<Dotenv, Vec<Problem>> {
+    let mut log = Log::new("");
+    let (mut found, mut left) = (Found::new(), MAX_EXPANDED);
+    for source in sources {
+        read((source.text, log.file(source.file)), given, &mut left, &mut found, &mut log);
+    }
     let is_clean = log.is_clean();
     let (errors, warnings) = log.finish();
     let variables = found.into_iter().map(|(name, (value, _))| (name, value)).collect();
@@ -106,7 +108,11 @@ fn statement<'t>(text: &'t str, mark: Mark, log: &mut Log<'_>) -> Statement<'t> 
     let exported = name.strip_prefix("export").filter(|name| name.starts_with(char::is_whitespace));
     let name = exported.map_or(name, str::trim_start);
     let is_inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
-    if name.is_empty() || !name.chars().all(is_inner) {
+    // A row of `=` as a ruler sets a variable without a name, which nothing can use.
+    if name.is_empty() {
+        return none;
+    }
+    if !name.chars().all(is_inner) {
         log.error(mark, "", NAMELESS, FORM);
         return none;
     }
@@ -123,9 +129,9 @@ fn statement<'t>(text: &'t str, mark: Mark, log: &mut Log<'_>) -> Statement<'t> 
     };
     let after = text.get(inside + length..).and_then(|text| text.split('\n').next()).unwrap_or_default();
     if !after.trim().is_empty() && !after.trim_start().starts_with('#') {
-        log.error(mark, name, format!("something follows the closing {quote}"), "put all into the quotes");
+        log.warn(mark, name, format!("the value ends at the closing {quote}, and more follows"), "put all into quotes");
     }
-    Statement { variable: Some((name, Some(value))), length: inside + length + after.len() + 1 }
+    Statement { variable: Some((name, Some(value))), length: inside + length }
 }
 
 /// What stands in quotes, as a template, and how many bytes it has with the closing one; none if that is missing.
@@ -157,7 +163,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Dotenv, Vec<Problem>> {
-        dotenv(Source { file: ".env", text }, &|name| (name == "GIVEN").then(|| "here".into()))
+        dotenv(&[Source { file: ".env", text }], &|name| (name == "GIVEN").then(|| "here".into()))
     }
 
     #[test]
@@ -168,6 +174,7 @@ mod tests {
             ("# c\n\n  export A = b c \n", "b c"),
             ("exportA=x\nA: b", "b"),
             ("A=", ""),
+            ("=====\nA=b", "b"),
             ("A=your-domain.org # a comment", "your-domain.org"),
             ("A= # no comment", "# no comment"),
             ("A= #ff8800 # a comment", "#ff8800"),
@@ -195,12 +202,17 @@ mod tests {
     }
 
     #[test]
+    fn text_after_closing_quote_is_next_statement_and_gets_warning() {
+        let Dotenv { variables, warnings } = read("A='b' C=d").expect("Compose reads two variables");
+        assert_eq!((variables["A"].as_str(), variables["C"].as_str()), ("b", "d"));
+        assert_eq!(warnings.len(), 1);
+    }
+
+    #[test]
     fn problems_have_a_line() {
         let cases = [
             ("A=b\nsome words", ".env:2:1: (document): this line does not begin with the name of a variable"),
-            ("=b", ".env:1:1: (document): this line does not begin with the name of a variable"),
             ("A='b\n'\nB=\"c\nC=d", ".env:3:1: B: a \" is never closed"),
-            ("A='b' c", ".env:1:1: A: something follows the closing '"),
             ("\nA=b${", ".env:2:1: A: '${' is not followed by a variable's name"),
             ("A=${B:?say it}", ".env:1:1: A: the required variable B is not set: say it"),
         ];

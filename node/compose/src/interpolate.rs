@@ -22,7 +22,7 @@ const DOLLAR: &str = "write '$$' for a dollar sign that is meant as such";
 
 /// Replaces the variables of all values of a tree, whose expansions may have so many bytes more.
 pub(crate) fn tree(node: &mut Node, path: &str, variables: Variables<'_>, left: &mut usize, log: &mut Log<'_>) {
-    let mut pass = Pass { variables, log, left: *left, is_secret: false, lone: None };
+    let mut pass = Pass { variables, log, left: *left, is_secret: false };
     pass.node(node, path);
     *left = pass.left;
 }
@@ -35,7 +35,7 @@ pub(crate) fn text(
     left: &mut usize,
     log: &mut Log<'_>,
 ) -> Option<String> {
-    let mut pass = Pass { variables, log, left: *left, is_secret: true, lone: None };
+    let mut pass = Pass { variables, log, left: *left, is_secret: true };
     let found = pass.text(text, path, mark);
     *left = pass.left;
     found.map_err(|Fault { what, remedy }| log.broken(mark, path, what, remedy)).ok()
@@ -47,8 +47,6 @@ struct Pass<'v, 'l, 'f> {
     left: usize,
     /// A dollar sign in a password is none of an expression, and what follows it is nobody's business.
     is_secret: bool,
-    /// The last value with a dollar sign that begins no expression. A script may have many: one warning is enough.
-    lone: Option<Mark>,
 }
 
 /// What is wrong with an expression, and the remedy.
@@ -142,11 +140,6 @@ impl Pass<'_, '_, '_> {
         }
         let name = take_name(rest);
         if name.is_empty() {
-            if !self.is_secret && self.lone.replace(mark) != Some(mark) {
-                let found = quoted(&format!("${rest}"));
-                let what = format!("'$' is not followed by a variable's name in {found} and stays as it is");
-                self.log.warn(mark, path, what, DOLLAR);
-            }
             return Ok("$".into());
         }
         Ok(self.plain(name, path, mark))

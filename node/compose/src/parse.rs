@@ -5,13 +5,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_core::never::{Part, exclude, never, unanswered, unanswered_stack};
+use dunlin_core::never::{Part, exclude, never, unanswered_service, unanswered_stack};
 use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{Constraint, NameError, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves};
 
 use crate::fields::{self, Given, Order, Places, Port, Read};
-use crate::files::{self, Idle, Whole};
+use crate::files::{self, Idle, Proxies, Whole};
 use crate::interpolate::Variables;
 use crate::problem::{Log, Mark, Problem};
 use crate::schema::{self, Fields};
@@ -32,8 +32,12 @@ pub struct Source<'a> {
 pub struct Beside<'a> {
     /// What the stack is called if neither the variable `COMPOSE_PROJECT_NAME` nor the file says it.
     pub stack: Option<&'a str>,
-    /// The path of a file that is laid over it, such as `compose.override.yaml`.
-    pub over: Option<&'a str>,
+    /// The paths of the files that are merged into it, in order, such as `compose.override.yaml`.
+    pub over: &'a [String],
+    /// The project directory, to which the paths in all these files are relative. By default the first file's folder.
+    pub folder: Option<&'a str>,
+    /// The proxy settings for containers.
+    pub proxies: Option<&'a Proxies>,
 }
 
 /// What a file asks for.
@@ -67,16 +71,17 @@ pub fn parse(
     parse_with(source, Beside::default(), variables, reader)
 }
 
-/// The same, with what counts besides.
+/// Reads a project of one or more Compose files, as [`parse`] does. `reader` may answer with undecoded bytes.
 ///
 /// # Errors
 /// As [`parse`].
-pub fn parse_with(
+pub fn parse_with<Content: Into<Vec<u8>>>(
     source: Source<'_>,
     beside: Beside<'_>,
     variables: &dyn Fn(&str) -> Option<String>,
-    reader: &dyn Fn(&str) -> Result<Option<String>, String>,
+    reader: &dyn Fn(&str) -> Result<Option<Content>, String>,
 ) -> Result<Project, Vec<Problem>> {
+    let reader = &|path: &str| Ok(reader(path)?.map(Into::into));
     let mut log = Log::new(source.file);
     let found = files::read(source, beside, variables, reader, &mut log);
     let project = found.and_then(|Whole { root, stack, idle, paths }| {
@@ -109,10 +114,6 @@ fn document(root: &Node, variables: Variables<'_>, idle: &Idle, log: &mut Log<'_
         return None;
     }
     let fields = Fields::read(&schema::TOP, &root, log)?;
-    if let Some(version) = fields.member("version") {
-        let what = "'version' is obsolete and means nothing";
-        log.warn(version.mark, &version.value.path, what, "remove it");
-    }
     let name = fields.get("name").and_then(|v| {
         let text = v.text(log, "write a name")?;
         stack_name(text).map_err(|(what, remedy)| v.error(log, what, remedy)).ok()
@@ -129,6 +130,7 @@ fn document(root: &Node, variables: Variables<'_>, idle: &Idle, log: &mut Log<'_
     let waves = dunlin.and_then(|fields| fields::waves(fields.get("waves")?, log));
     let volumes = fields.get("volumes").map(|v| fields::declared(v, log)).unwrap_or_default();
     fields::networks(fields.member("networks"), services, log);
+    fields::check_container_names(services, log);
     let order = Order::read(services, idle, log);
     let services = all(services, name.as_ref(), (variables, &volumes, &order), log);
     Some((name, services, waves))
@@ -142,7 +144,14 @@ pub fn stack_name(text: &str) -> Result<StackName, (String, String)> {
     name(text, StackName::new(text), unanswered_stack(text))
 }
 
-/// A name that can be a DNS label.
+/// What Docker Compose keeps of a `name` or a folder's name: lower-case letters, digits, and `-` or `_` after the first.
+#[must_use]
+pub fn normalize_name(text: &str) -> String {
+    let kept: String = text.to_lowercase().matches(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_')).collect();
+    kept.trim_start_matches(['-', '_']).to_string()
+}
+
+/// A name for which DNS can answer.
 fn name<N>(text: &str, made: Result<N, NameError>, unanswered: Option<&'static str>) -> Result<N, (String, String)> {
     let refused = |why: String| {
         (format!("{} {why}", quoted(text)), "choose another, of letters, digits, '-' and '_'".to_string())
@@ -220,7 +229,7 @@ fn impossible(
 
 fn service_name(member: &Member<'_>, folded: &mut BTreeMap<String, Mark>, log: &mut Log<'_>) -> Option<ServiceName> {
     let Member { name: text, mark, value } = member;
-    let found = name(text, ServiceName::new(text), unanswered(text));
+    let found = name(text, ServiceName::new(text), unanswered_service(text));
     let found = found.map_err(|(what, remedy)| log.error(*mark, &value.path, what, remedy));
     if let Some(first) = folded.insert(text.to_ascii_lowercase(), *mark) {
         let first = log.place(first);
@@ -237,7 +246,7 @@ struct Holder {
     constraints: Vec<Constraint>,
 }
 
-/// Two services cannot have one port of the same node, unless their constraints keep them apart.
+/// Warns about two services that publish the same port, unless their constraints keep them apart anyway.
 fn conflict(
     member: &Member<'_>,
     service: &Service,
@@ -256,8 +265,8 @@ fn conflict(
         let protocol = port.spec.protocol.as_str();
         let mark = log.place(*mark);
         let what = format!("port {published}/{protocol} is also published by the service '{other}', at {mark}");
-        let remedy = "publish another one, leave the published port out, or keep the two apart by constraints";
-        log.error(port.mark, &port.path, what, remedy);
+        let remedy = "the two need a node each; publish another port to let them share one";
+        log.warn(port.mark, &port.path, what, remedy);
     }
     holders.push(Holder { service: member.name.to_string(), mark: port.mark, constraints: constraints.clone() });
 }

@@ -61,6 +61,8 @@ pub(crate) struct Log<'a> {
     files: Vec<Known<'a>>,
     errors: Vec<(Mark, Problem)>,
     warnings: Vec<(Mark, Problem)>,
+    /// Warnings that a file gets once however often it gives cause, by their text.
+    notes: BTreeMap<String, (Mark, Problem)>,
     /// Values that could not be had at all: whatever else is said of them would only follow from that.
     broken: BTreeSet<Mark>,
 }
@@ -68,7 +70,7 @@ pub(crate) struct Log<'a> {
 impl<'a> Log<'a> {
     pub(crate) fn new(file: &'a str) -> Self {
         let files = vec![Known { name: Cow::Borrowed(file), last_line: u32::MAX }];
-        Self { files, errors: Vec::new(), warnings: Vec::new(), broken: BTreeSet::new() }
+        Self { files, errors: Vec::new(), warnings: Vec::new(), notes: BTreeMap::new(), broken: BTreeSet::new() }
     }
 
     /// The number of a further file. One that is read twice keeps its number, so that what is wrong with it is said once.
@@ -128,6 +130,15 @@ impl<'a> Log<'a> {
         self.warnings.push(problem);
     }
 
+    /// Records a warning once: of all with the same text, only the one at the first place is kept.
+    pub(crate) fn warn_once(&mut self, mark: Mark, key: &str, what: impl Into<String>, remedy: impl Into<String>) {
+        let what = what.into();
+        if self.notes.get(&what).is_none_or(|(first, _)| mark < *first) {
+            let problem = self.problem(mark, key, what.clone(), remedy.into());
+            self.notes.insert(what, problem);
+        }
+    }
+
     /// True if something was warned about there, such as a variable that is not set.
     pub(crate) fn has_warned(&self, mark: Mark) -> bool {
         self.warnings.iter().any(|(at, _)| *at == mark)
@@ -148,6 +159,7 @@ impl<'a> Log<'a> {
                 error.what = format!("{} ({cause})", error.what);
             }
         }
+        self.warnings.extend(self.notes.into_values());
         (sorted(self.errors), sorted(self.warnings))
     }
 }

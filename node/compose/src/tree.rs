@@ -14,6 +14,7 @@ use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, Tag};
 
 use crate::layout::{self, Moved};
 use crate::problem::{Log, Mark};
+use crate::resets::{MergeTag, Resets, Shape, Tagged};
 use crate::value::{Look, look};
 
 /// Largest text of one file. Real Compose files have at most some 60 KiB.
@@ -61,7 +62,21 @@ pub(crate) struct Entry {
     pub(crate) value: Node,
 }
 
+/// One YAML document of a file.
+pub(crate) struct Document {
+    pub(crate) root: Node,
+    pub(crate) resets: Resets,
+}
+
 impl Node {
+    /// The text of a scalar; empty for anything else.
+    pub(crate) fn text(&self) -> &str {
+        match &self.kind {
+            Kind::Scalar(scalar) => &scalar.text,
+            Kind::List(_) | Kind::Map(_) => "",
+        }
+    }
+
     /// True for a value that is not there: `key:` or `key: null`.
     pub(crate) fn is_null(&self) -> bool {
         matches!(&self.kind, Kind::Scalar(s) if look(&s.text, s.plain) == Look::Null)
@@ -200,12 +215,12 @@ struct Builder<'l, 'f> {
     log: &'l mut Log<'f>,
     stack: Vec<Open>,
     anchors: BTreeMap<usize, Node>,
-    root: Option<Node>,
-    documents: usize,
+    tagged: Tagged,
+    roots: Vec<Node>,
 }
 
-/// The tree of a file's text, null for an empty one; none if it cannot be read at all, and the log says why.
-pub(crate) fn read(text: &str, file: u32, held: &mut Held, log: &mut Log<'_>) -> Option<Node> {
+/// The documents of a file: one null for an empty file. None if it cannot be read at all, and the log says why.
+pub(crate) fn read(text: &str, file: u32, held: &mut Held, log: &mut Log<'_>) -> Option<Vec<Document>> {
     if text.len() > MAX_TEXT {
         let what = format!("the file has {} bytes, more than the {MAX_TEXT} that are read", text.len());
         log.error(Mark::start(file), "", what, "split it into several stacks");
@@ -228,10 +243,16 @@ pub(crate) fn read(text: &str, file: u32, held: &mut Held, log: &mut Log<'_>) ->
     found.ok()
 }
 
-/// The tree of a text whose lines were moved so far; else what the scanner says, or nothing if the log says why.
-fn build(text: &str, moved: Moved, file: u32, held: &mut Held, log: &mut Log<'_>) -> Result<Node, Option<Unread>> {
+/// The documents of a text whose lines were moved so far; else what the scanner says, or nothing if the log says why.
+fn build(
+    text: &str,
+    moved: Moved,
+    file: u32,
+    held: &mut Held,
+    log: &mut Log<'_>,
+) -> Result<Vec<Document>, Option<Unread>> {
     let (stack, anchors) = (Vec::new(), BTreeMap::new());
-    let mut builder = Builder { file, moved, held, log, stack, anchors, root: None, documents: 0 };
+    let mut builder = Builder { file, moved, held, log, stack, anchors, tagged: Tagged::new(), roots: Vec::new() };
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| {
             let (mark, path) = (builder.place(error.marker()), builder.path());
@@ -241,8 +262,12 @@ fn build(text: &str, moved: Moved, file: u32, held: &mut Held, log: &mut Log<'_>
             return Err(None);
         }
     }
-    let nothing = Scalar { text: String::new(), plain: true };
-    Ok(builder.root.unwrap_or_else(|| Node { mark: Mark::start(file), kind: Kind::Scalar(nothing) }))
+    let Builder { mut roots, tagged, .. } = builder;
+    roots.retain(|root| !root.is_null());
+    if roots.is_empty() {
+        roots.push(Node { mark: Mark::start(file), kind: Kind::Scalar(Scalar { text: String::new(), plain: true }) });
+    }
+    Ok(roots.into_iter().map(|mut root| Document { resets: Resets::extract(&mut root, &tagged), root }).collect())
 }
 
 /// The number of a text's last line; a lone carriage return ends a line, too (YAML 1.2, section 5.4).
@@ -264,22 +289,17 @@ impl Builder<'_, '_> {
     fn event(&mut self, event: Event<'_>, span: Span) -> Result<(), Stop> {
         let mark = self.place(&span.start);
         match event {
-            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => Ok(()),
-            Event::DocumentStart(_) => {
-                self.documents += 1;
-                if self.documents > 1 {
-                    return self.stop(mark, "a second YAML document begins here", "keep one document a file");
-                }
+            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) | Event::DocumentEnd => {
                 Ok(())
             }
             Event::Alias(id) => self.alias(id, mark),
             Event::Scalar(text, style, anchor, tag) => self.scalar(&text, style, anchor, tag.as_ref(), mark, &span),
             Event::SequenceStart(anchor, tag) => {
-                self.tag(tag.as_ref(), mark)?;
+                self.tag(tag.as_ref(), mark, Shape::List);
                 self.open(Open::List { mark, anchor, items: Vec::new() }, mark)
             }
             Event::MappingStart(anchor, tag) => {
-                self.tag(tag.as_ref(), mark)?;
+                self.tag(tag.as_ref(), mark, Shape::Map);
                 let (entries, seen, merges) = (Vec::new(), BTreeMap::new(), Vec::new());
                 self.open(Open::Map(OpenMap { mark, anchor, entries, seen, merges, key: None }), mark)
             }
@@ -311,18 +331,22 @@ impl Builder<'_, '_> {
         path
     }
 
-    /// True for a tag that makes a text of the scalar. Compose's own tags, and foreign ones, are refused.
-    fn tag(&mut self, tag: Option<&Cow<'_, Tag>>, mark: Mark) -> Result<bool, Stop> {
-        let Some(tag) = tag else { return Ok(false) };
-        let is_scalar = matches!(tag.suffix.as_str(), "str" | "int" | "float" | "bool" | "null" | "merge");
-        if tag.is_yaml_core_schema() && is_scalar {
-            return Ok(tag.suffix == "str");
-        }
-        if tag.is_yaml_core_schema() && matches!(tag.suffix.as_str(), "map" | "seq") {
-            return Ok(false);
-        }
-        let what = format!("the YAML tag {tag} is not supported");
-        self.stop(mark, what, "remove it, and write the value that is meant").map(|()| false)
+    /// Records the tag of a node. True if it makes a text of a scalar.
+    fn tag(&mut self, tag: Option<&Cow<'_, Tag>>, mark: Mark, shape: Shape) -> bool {
+        let Some(tag) = tag else { return false };
+        let merge_tag = match (tag.is_yaml_core_schema(), tag.suffix.as_str()) {
+            (true, "str") => return true,
+            (true, "int" | "float" | "bool" | "null" | "merge" | "map" | "seq") => return false,
+            (false, "reset") => MergeTag::Reset,
+            (false, "override") => MergeTag::Override,
+            _ => {
+                let what = format!("the YAML tag {tag} is ignored");
+                self.log.warn_once(mark, &self.path(), what, "Compose has only !reset and !override");
+                return true;
+            }
+        };
+        self.tagged.insert((mark, shape), merge_tag);
+        false
     }
 
     fn charge(&mut self, cost: Cost, mark: Mark) -> Result<(), Stop> {
@@ -364,14 +388,16 @@ impl Builder<'_, '_> {
         mark: Mark,
         span: &Span,
     ) -> Result<(), Stop> {
-        let is_text = self.tag(tag, mark)?;
         self.charge(Cost { nodes: 1, bytes: text.len(), depth: 1 }, mark)?;
-        let plain = style == ScalarStyle::Plain && !is_text;
+        let is_plain = style == ScalarStyle::Plain;
         let mark = match self.stack.last() {
             // A value that is not there has no place of its own: its key's is where the reader looks.
-            Some(Open::Map(OpenMap { key: Some(key), .. })) if plain && span.is_empty() => key.mark,
+            Some(Open::Map(OpenMap { key: Some(key), .. })) if is_plain && (span.is_empty() || text.is_empty()) => {
+                key.mark
+            }
             _ => mark,
         };
+        let plain = !self.tag(tag, mark, Shape::Scalar) && is_plain;
         let node = Node { mark, kind: Kind::Scalar(Scalar { text: text.to_string(), plain }) };
         self.remember(anchor, &node)?;
         self.put(node, mark)
@@ -429,7 +455,7 @@ impl Builder<'_, '_> {
     fn put(&mut self, node: Node, mark: Mark) -> Result<(), Stop> {
         let map = match self.stack.last_mut() {
             None => {
-                self.root = Some(node);
+                self.roots.push(node);
                 return Ok(());
             }
             Some(Open::List { items, .. }) => {

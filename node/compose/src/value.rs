@@ -105,6 +105,11 @@ impl<'t> Value<'t> {
         log.error(self.node.mark, &self.path, what, remedy);
     }
 
+    /// Records a warning at this value, unless the file has the same one at an earlier place.
+    pub(crate) fn warn_once(&self, log: &mut Log<'_>, what: impl Into<String>, remedy: impl Into<String>) {
+        log.warn_once(self.node.mark, &self.path, what, remedy);
+    }
+
     /// True for a value that is not there: `key:` or `key: null`.
     pub(crate) fn is_null(&self) -> bool {
         self.node.is_null()
@@ -188,16 +193,16 @@ impl<'t> Value<'t> {
         }
     }
 
-    /// A boolean; after interpolation it may be a quoted one.
+    /// A boolean, quoted or not, also in the words of YAML 1.1.
     pub(crate) fn boolean(&self, log: &mut Log<'_>) -> Option<bool> {
-        let remedy = "write true or false";
-        if let Kind::Scalar(s) = &self.node.kind
-            && let Look::Bool(b) = look(&s.text, true)
-        {
-            return Some(b);
+        match self.node.text().to_ascii_lowercase().as_str() {
+            "true" | "yes" | "y" | "on" => Some(true),
+            "false" | "no" | "n" | "off" => Some(false),
+            _ => {
+                self.wrong(log, "a boolean", "write true or false");
+                None
+            }
         }
-        self.wrong(log, "a boolean", remedy);
-        None
     }
 
     /// The items of a list.

@@ -1,10 +1,27 @@
 //! A command written as one text, split into arguments by the rules of the library that Compose uses.
 //!
 //! Quotes group, a backslash takes the next character (`\n` and `\t` are a line feed and a tab), and no shell looks at the
-//! result. Where that library silently drops the rest of the line, at an unquoted `;` or `|`, this one refuses.
+//! result. `$(...)` and backticks group too, and stay in the argument. An unquoted `;`, `&`, `|`, `<` or `>` ends the command.
 
 use alloc::string::String;
 use alloc::vec::Vec;
+
+/// The arguments of a command.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Words {
+    pub(crate) words: Vec<String>,
+    /// The sign that ended the command, or else the first substitution.
+    pub(crate) shell_sign: Option<ShellSign>,
+}
+
+/// What became of a sign that only a shell understands.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ShellSign {
+    /// The command ends there.
+    Ends(char),
+    /// It begins a substitution, which stays as it is.
+    Stays(char),
+}
 
 /// Why a text cannot be split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,48 +30,57 @@ pub(crate) enum WordsError {
     Unclosed(char),
     /// Ends in a lone backslash.
     LoneBackslash,
-    /// Something that only a shell understands.
+    /// A parenthesis outside of quotes.
     Shell(char),
 }
 
 /// Splits a text into arguments.
-pub(crate) fn split(text: &str) -> Result<Vec<String>, WordsError> {
-    let mut words = Vec::new();
+pub(crate) fn split(text: &str) -> Result<Words, WordsError> {
+    let (mut words, mut shell_sign) = (Vec::new(), None);
     let mut word: Option<String> = None;
-    let mut quote: Option<char> = None;
-    let mut escaped = false;
-    for c in text.chars() {
-        if escaped {
-            escaped = false;
-            let taken = match c {
-                'n' => '\n',
-                't' => '\t',
-                other => other,
-            };
-            word.get_or_insert_default().push(taken);
-            continue;
-        }
-        match (c, quote) {
-            ('\\', None | Some('"')) => escaped = true,
-            (c, Some(open)) if c == open => quote = None,
-            (c, Some(_)) => word.get_or_insert_default().push(c),
+    let mut open: Option<char> = None;
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        match (c, open) {
+            ('\\', None | Some('"')) => {
+                let taken = match chars.next().ok_or(WordsError::LoneBackslash)? {
+                    'n' => '\n',
+                    't' => '\t',
+                    other => other,
+                };
+                word.get_or_insert_default().push(taken);
+            }
+            ('"', Some('"')) | ('\'', Some('\'')) => open = None,
+            ('`', Some('`')) | (')', Some('(')) => {
+                open = None;
+                word.get_or_insert_default().push(c);
+            }
+            (_, Some(_)) => word.get_or_insert_default().push(c),
             ('"' | '\'', None) => {
-                quote = Some(c);
+                open = Some(c);
                 word.get_or_insert_default();
             }
+            ('`' | '(', None) if c == '`' || word.as_ref().is_some_and(|word| word.ends_with('$')) => {
+                open = Some(c);
+                shell_sign.get_or_insert(ShellSign::Stays(c));
+                word.get_or_insert_default().push(c);
+            }
+            ('(' | ')', None) => return Err(WordsError::Shell(c)),
             (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
-            (';' | '&' | '|' | '<' | '>' | '(' | ')' | '`', None) => return Err(WordsError::Shell(c)),
-            (c, None) => word.get_or_insert_default().push(c),
+            (';' | '&' | '|' | '<' | '>', None) => {
+                // The `2` of `2>&1` belongs to the redirection.
+                word = word.filter(|word| c != '>' || !word.bytes().all(|b| b.is_ascii_digit()));
+                shell_sign = Some(ShellSign::Ends(c));
+                break;
+            }
+            (_, None) => word.get_or_insert_default().push(c),
         }
     }
-    if let Some(open) = quote {
+    if let Some(open) = open {
         return Err(WordsError::Unclosed(open));
     }
-    if escaped {
-        return Err(WordsError::LoneBackslash);
-    }
     words.extend(word);
-    Ok(words)
+    Ok(Words { words, shell_sign })
 }
 
 #[cfg(test)]
@@ -75,19 +101,29 @@ mod tests {
             ("a$b #c", &["a$b", "#c"]),
         ];
         for (text, expect) in cases {
-            assert_eq!(
-                split(text).as_deref(),
-                Ok(expect.iter().map(|&w| String::from(w)).collect::<Vec<_>>().as_slice())
-            );
+            assert_eq!(split(text).expect(text).words, *expect);
         }
     }
 
     #[test]
-    fn refuses_what_would_be_lost() {
-        assert_eq!(split("a && b"), Err(WordsError::Shell('&')));
-        assert_eq!(split("a > b"), Err(WordsError::Shell('>')));
-        assert_eq!(split("echo `date`"), Err(WordsError::Shell('`')));
-        assert_eq!(split("echo $(date)"), Err(WordsError::Shell('(')));
+    fn shell_sign_ends_command_or_stays_in_argument() {
+        let cases: &[(&str, &[&str], ShellSign)] = &[
+            ("a && b", &["a"], ShellSign::Ends('&')),
+            ("a b; c 'd", &["a", "b"], ShellSign::Ends(';')),
+            ("a 2>&1 b", &["a"], ShellSign::Ends('>')),
+            ("echo `a b` c", &["echo", "`a b`", "c"], ShellSign::Stays('`')),
+            ("echo $(date | x) y", &["echo", "$(date | x)", "y"], ShellSign::Stays('(')),
+        ];
+        for (text, expect, sign) in cases {
+            let Words { words, shell_sign } = split(text).expect(text);
+            assert_eq!(words, *expect);
+            assert_eq!(shell_sign, Some(*sign), "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_command_is_refused() {
+        assert_eq!(split("echo (a)"), Err(WordsError::Shell('(')));
         assert_eq!(split("echo 'x"), Err(WordsError::Unclosed('\'')));
         assert_eq!(split("echo x\\"), Err(WordsError::LoneBackslash));
     }

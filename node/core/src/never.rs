@@ -96,20 +96,21 @@ pub fn exclude(a: &[Constraint], b: &[Constraint]) -> bool {
 
 /// Why DNS could not answer for a service that is called so; none if it could.
 #[must_use]
-pub fn unanswered(name: &str) -> Option<&'static str> {
-    let is_reserved = RESERVED.iter().any(|label| name.eq_ignore_ascii_case(label));
+pub fn unanswered_service(name: &str) -> Option<&'static str> {
+    name.split('.').any(str::is_empty).then_some("cannot be a name in DNS: it has an empty label")
+}
+
+/// Why DNS could not answer for a stack that is called so; none if it could.
+#[must_use]
+pub fn unanswered_stack(name: &str) -> Option<&'static str> {
     if name.contains('.') {
         return Some("cannot be a name in DNS: a dot separates labels");
     }
-    let has_meaning = is_reserved || name.bytes().all(|b| b.is_ascii_digit());
-    has_meaning.then_some("is reserved: it has a meaning of its own in DNS")
-}
-
-/// The same for a stack. `Shop` and `shop` would be two stacks with the same names, and Compose knows no capitals there.
-#[must_use]
-pub fn unanswered_stack(name: &str) -> Option<&'static str> {
-    let has_capitals = name.bytes().any(|b| b.is_ascii_uppercase());
-    unanswered(name).or_else(|| has_capitals.then_some("has capitals, which DNS does not tell from small letters"))
+    if RESERVED.iter().any(|label| name.eq_ignore_ascii_case(label)) || name.bytes().all(|b| b.is_ascii_digit()) {
+        return Some("is reserved: it has a meaning of its own in DNS");
+    }
+    // `Shop` and `shop` would be two stacks with the same names.
+    name.bytes().any(|b| b.is_ascii_uppercase()).then_some("has capitals, which DNS does not tell from small letters")
 }
 
 /// How many nodes can meet the constraints at most, and which, where they name nodes or ask for data.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_compose::{Project, Source};
+use dunlin_compose::{Beside, Project, Source};
 use dunlin_gossip::model::{Service, ServiceName, Waves};
 
 use super::model::line;
@@ -15,13 +15,20 @@ use crate::queue::{MS, Nanos};
 /// The services of `compose`, and the waves if the file asks for such.
 pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Option<WaveLine>), String> {
     let (place, reader) = (value.refuse("cannot be run"), value.reader());
-    let mut map = value.map()?.only("file, text, variables, processes")?;
+    let mut map = value.map()?.only("file, text, directory, variables, processes")?;
     let variables = map.maybe("variables", BTreeMap::new(), |v| {
         v.map()?.all().map(|(key, value)| Ok((key, value.text()?))).collect::<Result<_, String>>()
     })?;
+    let folder = map.maybe("directory", None, |v| v.text().map(Some))?;
+    let mut over = Vec::new();
     let (name, text, refusal) = match (map.take("file"), map.take("text")) {
         (Some(file), None) => {
-            let (name, text) = file.file()?;
+            let files = if file.is_list() { file.items()? } else { vec![file.clone()] };
+            let (first, rest) = files.split_first().ok_or_else(|| file.refuse("names no file"))?;
+            for later in rest {
+                over.push(later.file()?.0);
+            }
+            let (name, text) = first.file()?;
             (name, text, file.refuse("cannot be run"))
         }
         (None, Some(text)) => ("compose".to_owned(), text.text()?, text.refuse("cannot be run")),
@@ -31,10 +38,12 @@ pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Op
     };
     let named = |path: &str| Ok::<_, String>(reader(path).ok().map(|(_, text)| text));
     let source = Source { file: &name, text: &text };
-    let project = dunlin_compose::parse(source, &|key| variables.get(key).cloned(), &named).map_err(|problems| {
-        let all: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        format!("{refusal}:\n{}", all.join("\n"))
-    })?;
+    let beside = Beside { over: &over, folder: folder.as_deref(), ..Beside::default() };
+    let project =
+        dunlin_compose::parse_with(source, beside, &|key| variables.get(key).cloned(), &named).map_err(|problems| {
+            let all: Vec<String> = problems.iter().map(ToString::to_string).collect();
+            format!("{refusal}:\n{}", all.join("\n"))
+        })?;
     let mut lines = services(&project);
     if let Some(processes) = map.take("processes") {
         for (name, value) in processes.map()?.all() {

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::Listing;
+use super::{Listing, ProjectOptions};
 
 /// `dunlin plan`
 #[derive(Debug, Args)]
 pub(crate) struct Plan {
-    /// The Compose file; `-` is standard input [default: compose.yaml or docker-compose.yml, and compose.override.yaml
-    /// over it]
+    /// A Compose file, or `-` for standard input; repeat to merge more [default: those that COMPOSE_FILE names, or
+    /// compose.yaml or docker-compose.yml here or in a folder above, with compose.override.yaml]
     #[arg(short, long, value_name = "FILE")]
-    pub(crate) file: Option<PathBuf>,
+    pub(crate) file: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) project: ProjectOptions,
     /// The stack's name [default: COMPOSE_PROJECT_NAME, the file's `name:`, or its folder's name]
     #[arg(long, value_name = "S")]
     pub(crate) stack: Option<String>,

@@ -7,6 +7,8 @@ use dunlin_core::place::{DEVICE_PARTS, rank};
 use dunlin_gossip::model::Strategy;
 use dunlin_sim::placing::Key;
 
+use super::ProjectOptions;
+
 /// `dunlin sim`
 #[derive(Debug, Subcommand)]
 pub(crate) enum Sim {
@@ -161,9 +163,11 @@ pub(crate) enum Sim {
 /// `dunlin sim init`
 #[derive(Debug, Args)]
 pub(crate) struct SimInit {
-    /// The Compose file
+    /// A Compose file; repeat to merge more [default: the files that `dunlin deploy` would read]
     #[arg(long, value_name = "FILE")]
-    pub(crate) from: PathBuf,
+    pub(crate) from: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) project: ProjectOptions,
     /// On so many nodes
     #[arg(long, default_value_t = 30, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) nodes: u32,

@@ -114,9 +114,12 @@ fn workload_dns(text: Option<&String>) -> Result<WorkloadDns, Failure> {
     }
 }
 
+/// The zone of names unless `--domain` says otherwise.
+pub(super) const DEFAULT_DOMAIN: &str = "dunlin.internal";
+
 /// The zone of names. The empty name, as of a variable that is not set, is that of all names there are.
 fn domain(text: Option<String>) -> Result<String, Failure> {
-    let Some(text) = text else { return Ok("dunlin.internal".to_owned()) };
+    let Some(text) = text else { return Ok(DEFAULT_DOMAIN.to_owned()) };
     if Fqdn::parse(&text).wire().is_none_or(|wire| wire.is_empty()) {
         let wrong = format!("domain {text:?}: expected a name, of 1 to 63 bytes between dots and 254 in all");
         return Err(Failure::usage(wrong, "--domain flock.example.org, or leave it out for dunlin.internal"));

@@ -18,7 +18,7 @@ use crate::render::{self, bytes};
 const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> Done {
-    let (stack, project) = project::read(args.file.as_deref(), args.stack.as_ref(), &args.profile)?;
+    let (stack, project) = project::read(&args.file, &args.project, args.stack.as_ref(), &args.profile)?;
     for warning in &project.warnings {
         eprintln!("warning: {warning}");
     }

@@ -11,7 +11,7 @@ use crate::client::Client;
 
 pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let started = Instant::now();
-    let (stack, project) = project::read(args.file.as_deref(), args.stack.as_ref(), &args.profile)?;
+    let (stack, project) = project::read(&args.file, &args.project, args.stack.as_ref(), &args.profile)?;
     for warning in &project.warnings {
         eprintln!("warning: {warning}");
     }
@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::args::Durability;
+    use crate::args::{Durability, ProjectOptions};
     use crate::command::tests::agent;
 
     #[test]
@@ -74,7 +74,8 @@ mod tests {
         let text = format!("services: {{web: {{image: i, deploy: {{update_config: {update}}}}}}}");
         std::fs::write(&file, text).expect("a file");
         let args = Deploy {
-            file: Some(file),
+            file: vec![file],
+            project: ProjectOptions::default(),
             stack: Some("s".to_owned()),
             profile: Vec::new(),
             wait: true,

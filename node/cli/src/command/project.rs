@@ -1,79 +1,162 @@
 //! Finds and reads a Compose project for every command that takes one. It never talks to an agent.
 
-use std::collections::BTreeSet;
+mod locate;
+mod proxies;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{ErrorKind, Read as _};
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use dunlin_compose::{Beside, Problem, Project, Source, is_reference};
+use dunlin_compose::{Beside, Problem, Project, Proxies, Source, decode_compose, is_reference, normalize_name};
 use dunlin_gossip::model::{Service, Workload};
 
+use crate::args::ProjectOptions;
 use crate::failure::Failure;
 
 /// So much is read of what a Compose file names, more than is taken: `/dev/zero` has no end.
 const LARGEST: u64 = 16 << 20;
-/// The file of which Docker Compose reads the first that is there, if nobody names one.
-const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// What it lays over that file: the first of these that is there.
-const OVERRIDES: [&str; 4] =
-    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+/// The name of standard input as a Compose file.
+const STDIN: &str = "-";
 
-/// Reads and parses a Compose file, for this stack and these profiles, or those of the environment; `-` is standard
-/// input, and without a name it is that of the current folder. Also gives the stack's name.
+/// Looks a variable up.
+type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// A Compose file, decoded.
+pub(super) struct ComposeFile {
+    pub(super) name: String,
+    pub(super) text: String,
+}
+
+/// A project that is found and read, but not parsed yet.
+pub(super) struct Input {
+    /// In the order of merging.
+    pub(super) files: Vec<ComposeFile>,
+    /// The project directory; none if no file has a folder.
+    folder: Option<PathBuf>,
+    /// The variables of its `.env` files.
+    dotenv: BTreeMap<String, String>,
+}
+
+/// Finds, reads and parses a project, for this stack and these profiles, or those of the environment. Also gives the
+/// stack's name.
 ///
 /// # Errors
-/// A usage failure with every problem of the file, one a line, or as [`stack_name`].
+/// A usage failure with every problem of the files, one a line, or as [`Input::stack_name`].
 pub(super) fn read(
-    file: Option<&Path>,
+    files: &[PathBuf],
+    options: &ProjectOptions,
     stack: Option<&String>,
     profiles: &[String],
 ) -> Result<(String, Project), Failure> {
-    let (file, over) = file.map_or_else(|| unnamed(Path::new("")), |file| (file.to_path_buf(), None));
-    let name = file.display().to_string();
-    let text = if name == "-" {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text).map(|_| text)
-    } else {
-        std::fs::read_to_string(&file)
-    };
-    let text = text.map_err(|e| Failure::usage(format!("{name}: {e}"), "name the Compose file with -f FILE"))?;
-    if let Some(over) = &over {
-        eprintln!("{over} is laid over {name}");
-    }
-    let variables = variables(&file)?;
-    let typed = |key: &str| match key {
+    let input = Input::load(files, options)?;
+    let variables = |key: &str| match key {
         "COMPOSE_PROFILES" if !profiles.is_empty() => Some(profiles.join(",")),
-        "COMPOSE_PROJECT_NAME" => stack.cloned(),
-        _ => None,
+        "COMPOSE_PROJECT_NAME" if stack.is_some() => stack.cloned(),
+        _ => input.variable(key),
     };
-    let project = layered((&name, &text), over.as_deref(), &|key| typed(key).or_else(|| variables(key)))?;
-    Ok((stack_name(stack, &variables, &file, &project)?, project))
+    let project = input.parse_to_run(&variables)?;
+    Ok((input.stack_name(stack, &project)?, project))
 }
 
-/// The Compose file of a folder, and the path of what is laid over it.
-fn unnamed(folder: &Path) -> (PathBuf, Option<String>) {
-    let first = |names: &[&str]| names.iter().map(|name| folder.join(name)).find(|path| path.is_file());
-    let file = first(&NAMES).unwrap_or_else(|| folder.join(NAMES[0]));
-    (file, first(&OVERRIDES).map(|path| path.display().to_string()))
-}
-
-/// The variables for a Compose file: those of the environment, then those of `.env` in its folder.
+/// Parses the text of a Compose file that dunlin has made itself.
 ///
 /// # Errors
-/// A usage failure with every problem of `.env`, one a line.
-pub(super) fn variables(file: &Path) -> Result<impl Fn(&str) -> Option<String> + use<>, Failure> {
-    let here = |key: &str| {
-        let value = std::env::var(key).ok();
-        if key == "PWD" { working_folder(value) } else { value }
-    };
-    let beside = file.with_file_name(".env");
-    let name = beside.display().to_string();
-    let text =
-        text_of(&beside).map_err(|e| Failure::usage(format!("{name}: {e}"), "let it be read, or move it away"))?;
-    let text = text.unwrap_or_default();
-    let found = dunlin_compose::dotenv(Source { file: &name, text: &text }, &here).map_err(refused)?;
-    found.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    Ok(move |key: &str| here(key).or_else(|| found.variables.get(key).cloned()))
+/// A usage failure with every problem of the file, one a line.
+pub(crate) fn parse(name: &str, text: &str, variables: Variables<'_>) -> Result<Project, Failure> {
+    Input::from_text(name, text).parse_to_run(variables)
+}
+
+impl Input {
+    /// Reads the files that were typed, or else those that Docker Compose would find.
+    ///
+    /// # Errors
+    /// There is no Compose file, or a file cannot be read.
+    pub(super) fn load(typed: &[PathBuf], options: &ProjectOptions) -> Result<Self, Failure> {
+        let found = locate::locate(typed, options, Path::new(""), &environment)?;
+        if let Some(notice) = found.notice {
+            eprintln!("{notice}");
+        }
+        let files = found.files.iter().map(|file| read_compose_file(file)).collect::<Result<_, _>>()?;
+        Ok(Self { files, folder: found.folder, dotenv: found.variables })
+    }
+
+    /// A project of one text, without a folder or `.env`.
+    pub(super) fn from_text(name: &str, text: &str) -> Self {
+        let files = vec![ComposeFile { name: name.to_owned(), text: text.to_owned() }];
+        Self { files, folder: None, dotenv: BTreeMap::new() }
+    }
+
+    /// A variable of the environment, or else of `.env`.
+    pub(super) fn variable(&self, key: &str) -> Option<String> {
+        environment(key).or_else(|| self.dotenv.get(key).cloned())
+    }
+
+    /// Parses the project. It reads the files that the project names with the rights of the user.
+    ///
+    /// # Errors
+    /// A usage failure with every problem of the files, one a line.
+    pub(super) fn parse(&self, variables: Variables<'_>, proxies: Option<&Proxies>) -> Result<Project, Failure> {
+        let (first, rest) = self.files.split_first().ok_or_else(|| Failure::failed("there is no Compose file"))?;
+        let over: Vec<String> = rest.iter().map(|file| file.name.clone()).collect();
+        let (stack, folder) = (self.folder_name(), self.folder.as_ref().map(|folder| folder.display().to_string()));
+        let beside = Beside { stack: stack.as_deref(), over: &over, folder: folder.as_deref(), proxies };
+        // Standard input cannot be read a second time.
+        let reader = |path: &str| match rest.iter().find(|file| file.name == path) {
+            Some(file) => Ok(Some(file.text.clone().into_bytes())),
+            None => read_if_present(path),
+        };
+        let source = Source { file: &first.name, text: &first.text };
+        dunlin_compose::parse_with(source, beside, variables, &reader).map_err(refused)
+    }
+
+    /// Parses the project for a real cluster: with the user's proxy settings, and with all variables that images need.
+    fn parse_to_run(&self, variables: Variables<'_>) -> Result<Project, Failure> {
+        let project = self.parse(variables, proxies::load(&environment).as_ref())?;
+        let cut = unset(&project);
+        if cut.is_empty() { Ok(project) } else { Err(refused(cut)) }
+    }
+
+    /// The stack that is meant, as in Compose: what was typed, else `COMPOSE_PROJECT_NAME`, else what the file says,
+    /// else its folder.
+    ///
+    /// # Errors
+    /// A usage failure where nothing names it, or the name is none for DNS.
+    pub(super) fn stack_name(&self, typed: Option<&String>, project: &Project) -> Result<String, Failure> {
+        let of_variable = || self.variable("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
+        let said = typed.cloned().or_else(of_variable);
+        if let (None, Some(name)) = (&said, &project.name) {
+            return Ok(name.to_string());
+        }
+        let remedy = "give --stack NAME, or set COMPOSE_PROJECT_NAME, or `name:` in the file";
+        let name = said.or_else(|| self.folder_name()).filter(|name| !name.is_empty());
+        let name = name.ok_or_else(|| Failure::usage("the stack has no name", remedy))?;
+        let wrong = |(what, _)| Failure::usage(format!("the stack's name: {what}"), remedy);
+        dunlin_compose::stack_name(&name).map(|name| name.to_string()).map_err(wrong)
+    }
+
+    /// The name of the project directory, as Compose writes it in a project's name.
+    fn folder_name(&self) -> Option<String> {
+        let folder = std::path::absolute(self.folder.as_ref()?.join(".")).ok()?;
+        // One that ends in `..` has its name elsewhere.
+        let folder = if folder.file_name().is_some() { folder } else { folder.canonicalize().ok()? };
+        Some(normalize_name(&folder.file_name()?.to_string_lossy()))
+    }
+}
+
+fn read_compose_file(file: &Path) -> Result<ComposeFile, Failure> {
+    let name = file.display().to_string();
+    let bytes = if name == STDIN { read_bounded(std::io::stdin()) } else { File::open(file).and_then(read_bounded) };
+    let remedy = "name a Compose file that can be read, on the command line or in COMPOSE_FILE";
+    let bytes = bytes.map_err(|error| Failure::usage(format!("{name}: {error}"), remedy))?;
+    let text = decode_compose(&bytes).map_err(|error| Failure::usage(format!("{name}: {error}"), error.remedy()))?;
+    Ok(ComposeFile { name, text })
+}
+
+/// A variable of this process's environment.
+fn environment(key: &str) -> Option<String> {
+    let value = std::env::var(key).ok();
+    if key == "PWD" { working_folder(value) } else { value }
 }
 
 /// The folder in which we run, as `PWD` calls it: other hosts may have what a symbolic link stands for elsewhere.
@@ -84,45 +167,20 @@ pub(super) fn working_folder(pwd: Option<String>) -> Option<String> {
     Some(pwd.filter(is_here).unwrap_or_else(|| folder.display().to_string()))
 }
 
-/// The text of a file; none if there is no such file.
-fn text_of(path: &Path) -> Result<Option<String>, String> {
-    let mut text = String::new();
-    match File::open(path).and_then(|file| file.take(LARGEST).read_to_string(&mut text)) {
-        Ok(_) => Ok(Some(text)),
+/// The bytes of a file; none if there is no such file.
+fn read_if_present(path: &str) -> Result<Option<Vec<u8>>, String> {
+    match File::open(path).and_then(read_bounded) {
+        Ok(bytes) => Ok(Some(bytes)),
         // Python keeps its environments in folders named `.env`.
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => Ok(None),
         Err(e) => Err(e.to_string()),
     }
 }
 
-/// The text of a file that a Compose file names, with the rights of whoever deploys it; none if there is no such file.
-///
-/// # Errors
-/// Why it cannot be read.
-pub(super) fn named(path: &str) -> Result<Option<String>, String> {
-    text_of(Path::new(path))
-}
-
-/// Parses a Compose file's text.
-///
-/// # Errors
-/// A usage failure with every problem of the file, one a line.
-pub(crate) fn parse(name: &str, text: &str, variables: &dyn Fn(&str) -> Option<String>) -> Result<Project, Failure> {
-    layered((name, text), None, variables)
-}
-
-/// The same, with a further file over it.
-fn layered(
-    (name, text): (&str, &str),
-    over: Option<&str>,
-    variables: &dyn Fn(&str) -> Option<String>,
-) -> Result<Project, Failure> {
-    let folder = of_folder(Path::new(name));
-    let beside = Beside { stack: folder.as_deref(), over };
-    let source = Source { file: name, text };
-    let project = dunlin_compose::parse_with(source, beside, variables, &named).map_err(refused)?;
-    let cut = unset(&project);
-    if cut.is_empty() { Ok(project) } else { Err(refused(cut)) }
+fn read_bounded(source: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(LARGEST).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// The variables that are not set and of which nothing is left that an engine could run, or that a config or secret is to say. The
@@ -146,44 +204,13 @@ fn refused(problems: Vec<Problem>) -> Failure {
     Failure::usage(lines.join("\n"), "correct the file; nothing was changed")
 }
 
-/// The stack that is meant, as in Compose: what was typed, else `COMPOSE_PROJECT_NAME`, else what the file says, else
-/// its folder.
-///
-/// # Errors
-/// A usage failure where nothing names it, or the name is none for DNS.
-pub(super) fn stack_name(
-    typed: Option<&String>,
-    variables: &dyn Fn(&str) -> Option<String>,
-    file: &Path,
-    project: &Project,
-) -> Result<String, Failure> {
-    let of_variable = || variables("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
-    let said = typed.cloned().or_else(of_variable);
-    if let (None, Some(name)) = (&said, &project.name) {
-        return Ok(name.to_string());
-    }
-    let remedy = "give --stack NAME, or set COMPOSE_PROJECT_NAME, or `name:` in the file";
-    let name = said.or_else(|| of_folder(file)).filter(|name| !name.is_empty());
-    let name = name.ok_or_else(|| Failure::usage("the stack has no name", remedy))?;
-    let wrong = |(what, _)| Failure::usage(format!("the stack's name: {what}"), remedy);
-    dunlin_compose::stack_name(&name).map(|name| name.to_string()).map_err(wrong)
-}
-
-/// The name of a file's folder, with what Compose leaves of it in a project's name.
-fn of_folder(file: &Path) -> Option<String> {
-    let absolute = std::path::absolute(file).ok().filter(|_| file != Path::new("-"))?;
-    let folder = absolute.parent()?;
-    // One that ends in `..` has its name elsewhere.
-    let name =
-        folder.file_name().map(ToOwned::to_owned).or_else(|| Some(folder.canonicalize().ok()?.file_name()?.into()))?;
-    let is_kept = |c: &char| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_');
-    let kept: String = name.to_string_lossy().to_lowercase().chars().filter(is_kept).collect();
-    Some(kept.trim_start_matches(['-', '_']).to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read_file(file: &Path, stack: Option<&String>, profiles: &[String]) -> Result<(String, Project), Failure> {
+        read(&[file.to_path_buf()], &ProjectOptions::default(), stack, profiles)
+    }
 
     #[test]
     fn an_image_of_which_a_variable_is_missing_is_refused() {
@@ -201,19 +228,18 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_nobody_named_has_its_override_over_it() {
-        let dir = std::env::temp_dir().join(format!("dunlin-override-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a folder");
-        assert_eq!(unnamed(&dir), (dir.join("compose.yaml"), None));
-        std::fs::write(dir.join("docker-compose.yml"), "services: {}").expect("a file");
-        assert_eq!(unnamed(&dir), (dir.join("docker-compose.yml"), None));
-        std::fs::write(dir.join("compose.override.yaml"), "services: {web: {image: over}}").expect("a file");
-        let (_, over) = unnamed(&dir);
-        let text = "services: {web: {image: below}}";
-        let project = layered(("c.yaml", text), over.as_deref(), &|_| None).expect("both are good");
-        let service = project.services.into_values().next().expect("one service");
-        assert!(matches!(service.spec.workload, Workload::Docker(image) if image.image == "over"));
-        std::fs::remove_dir_all(&dir).expect("it was made");
+    fn later_file_in_utf16_is_merged_with_paths_of_project_directory() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (folder, files) = (dir.path().join("shop"), ["a.yaml", "b.yaml"].map(|name| dir.path().join(name)));
+        let over = "\u{feff}services: {web: {env_file: web.env}}\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        std::fs::create_dir(&folder).expect("a folder");
+        std::fs::write(&files[0], "services: {web: {command: x}}").expect("a file");
+        std::fs::write(&files[1], over.collect::<Vec<u8>>()).expect("a file");
+        std::fs::write(folder.join("web.env"), "A=1").expect("a file");
+        let options = ProjectOptions { env_file: Vec::new(), project_directory: Some(folder) };
+        let (stack, project) = read(&files, &options, None, &[]).expect("a project");
+        assert_eq!(stack, "shop");
+        assert_eq!(project.services.into_values().next().expect("one service").spec.environment["A"], "1");
     }
 
     #[test]
@@ -223,7 +249,7 @@ mod tests {
         let file = dir.join("compose.yaml");
         std::fs::write(&file, "services:\n  web:\n    command: x\n    environment: [PATH, HERE]\n").expect("a file");
         let here = |file: &Path| {
-            let (_, project) = read(Some(file), None, &[]).map_err(|e| format!("{e:?}"))?;
+            let (_, project) = read_file(file, None, &[]).map_err(|e| format!("{e:?}"))?;
             Ok::<_, String>(project.services.into_values().next().expect("one").spec.environment)
         };
         assert_eq!(here(&file).expect("no .env").get("HERE"), None);
@@ -260,7 +286,7 @@ mod tests {
         write(".env", "COMPOSE_PROFILES=web");
         let names = |profiles: &[&str]| {
             let profiles: Vec<String> = profiles.iter().map(ToString::to_string).collect();
-            let services = read(Some(&dir.join("compose.yaml")), None, &profiles).map(|(_, project)| project.services);
+            let services = read_file(&dir.join("compose.yaml"), None, &profiles).map(|(_, project)| project.services);
             services.map(|all| all.keys().map(ToString::to_string).collect::<Vec<_>>()).map_err(|e| format!("{e:?}"))
         };
         assert_eq!(names(&[]).expect("it can be read"), ["db", "web"]);
@@ -281,11 +307,13 @@ mod tests {
 
     #[test]
     fn a_stack_has_a_name_that_dns_can_answer_for() {
-        let source = Source { file: "x", text: "services: {web: {image: i}}" };
-        let project = dunlin_compose::parse(source, &|_| None, &named).expect("it parses");
+        let project = parse("x", "services: {web: {image: i}}", &|_| None).expect("it parses");
         let name = |typed: Option<&str>, file: &str| {
             let typed = typed.map(str::to_owned);
-            stack_name(typed.as_ref(), &|_| None, Path::new(file), &project).map_err(|e| format!("{e:?}"))
+            let folder = Path::new(file).parent().filter(|_| file != STDIN).map(Path::to_path_buf);
+            Input { folder, ..Input::from_text(file, "") }
+                .stack_name(typed.as_ref(), &project)
+                .map_err(|e| format!("{e:?}"))
         };
         for (file, expect) in [
             ("/srv/example.com/compose.yaml", "examplecom"),
@@ -320,7 +348,7 @@ mod tests {
         let name = |variable: &str, typed: Option<&str>| {
             std::fs::write(dir.join(".env"), format!("COMPOSE_PROJECT_NAME={variable}")).expect("a file");
             let typed = typed.map(str::to_owned);
-            read(Some(&file), typed.as_ref(), &[]).map(|(stack, _)| stack).map_err(|e| format!("{e:?}"))
+            read_file(&file, typed.as_ref(), &[]).map(|(stack, _)| stack).map_err(|e| format!("{e:?}"))
         };
         assert_eq!(name("set", None).as_deref(), Ok("set"));
         assert_eq!(name("", None).as_deref(), Ok("written"));

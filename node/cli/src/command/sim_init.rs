@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use dunlin_compose::{Project, Source};
+use dunlin_compose::Project;
 use dunlin_gossip::model::{ConstraintOp, Service};
 use dunlin_sim::scenario::{quoted, service_text, zones_named};
 use serde::Serialize;
 
-use super::{Done, agent, project};
+use super::project::Input;
+use super::{Done, agent};
 use crate::args::SimInit;
 use crate::failure::{Failure, Kind};
 use crate::render;
@@ -30,10 +31,8 @@ struct Row {
 }
 
 pub(super) fn run(args: &SimInit) -> Done {
-    let name = args.from.display().to_string();
-    let text = std::fs::read_to_string(&args.from)
-        .map_err(|e| Failure::usage(format!("{name}: {e}"), "name the Compose file with --from FILE"))?;
-    let (stack, project, variables) = read(&name, &text)?;
+    let input = Input::load(&args.from, &args.project)?;
+    let (stack, project, variables) = read(&input)?;
     for warning in &project.warnings {
         eprintln!("warning: {warning}");
     }
@@ -46,7 +45,7 @@ pub(super) fn run(args: &SimInit) -> Done {
         project: &project,
         variables: &variables,
         stack: &stack,
-        text: &text,
+        input: &input,
         out: &out,
         cpu_milli,
         memory_mib,
@@ -103,22 +102,21 @@ pub(super) fn write(file: &Path, text: &str, force: bool) -> Result<(), Failure>
 
 /// The stack's name, what the file says, and those variables of the environment without which it would say something
 /// else to a simulator.
-fn read(name: &str, text: &str) -> Result<(String, Project, BTreeMap<String, String>), Failure> {
+fn read(input: &Input) -> Result<(String, Project, BTreeMap<String, String>), Failure> {
     let asked = std::cell::RefCell::new(BTreeMap::new());
-    let variables = project::variables(Path::new(name))?;
-    let project = project::parse(name, text, &|key| {
-        let value = variables(key)?;
+    let recorded = |key: &str| {
+        let value = input.variable(key)?;
         asked.borrow_mut().insert(key.to_owned(), value.clone());
         Some(value)
-    })?;
-    let stack = project::stack_name(None, &variables, Path::new(name), &project)?;
+    };
+    let project = input.parse(&recorded, None)?;
+    let stack = input.stack_name(None, &project)?;
     let mut kept = asked.into_inner();
     // Its folder may say it, which the scenario does not know.
     kept.insert("COMPOSE_PROJECT_NAME".to_owned(), stack.clone());
     let whole = simulated(&project);
     let is_enough = |kept: &BTreeMap<String, String>| {
-        let source = Source { file: name, text };
-        let again = dunlin_compose::parse(source, &|key| kept.get(key).cloned(), &project::named);
+        let again = input.parse(&|key| kept.get(key).cloned(), None);
         again.is_ok_and(|project| simulated(&project) == whole)
     };
     // A password in the environment is nothing to a simulator, and must not come into its file. If it has to be set, anything does.
@@ -149,7 +147,7 @@ struct Draft<'a> {
     project: &'a Project,
     variables: &'a BTreeMap<String, String>,
     stack: &'a str,
-    text: &'a str,
+    input: &'a Input,
     out: &'a Path,
     cpu_milli: u64,
     memory_mib: u64,
@@ -158,12 +156,13 @@ struct Draft<'a> {
 impl Draft<'_> {
     fn text(&self) -> String {
         let Self { args, stack, .. } = self;
-        let command = format!("dunlin sim init --from {}", args.from.display());
+        let names: Vec<&str> = self.input.files.iter().map(|file| file.name.as_str()).collect();
+        let command = format!("dunlin sim init --from {}", names.join(" --from "));
         let mut text = format!(
             "# Made by `{command}`. Run it with `dunlin sim run FILE`; all keys: `Scenario files` in the book.\n\
              name: {}\nabout: {}\nstart: joined             # the nodes have known each other for long\n",
             quoted(stack),
-            quoted(&format!("{} on {} nodes in {} zones", args.from.display(), args.nodes, args.zones)),
+            quoted(&format!("{} on {} nodes in {} zones", names.join(", "), args.nodes, args.zones)),
         );
         text.push_str(&format!(
             "zones: {{count: {}, latency: {}}}\nnetwork: {{latency: {}}}\n",
@@ -221,12 +220,22 @@ impl Draft<'_> {
         let mut text = "compose:\n".to_owned();
         if self.args.inline {
             text.push_str("  text: |\n");
-            let lines = self.text.lines();
+            // The documents of one file are merged as several files are.
+            let texts: Vec<&str> = self.input.files.iter().map(|file| file.text.as_str()).collect();
+            let documents = texts.join("\n---\n");
+            let lines = documents.lines();
             lines.for_each(|line| {
                 text.push_str(&if line.is_empty() { "\n".to_owned() } else { format!("    {line}\n") })
             });
         } else {
-            text.push_str(&format!("  file: {}\n", quoted(&beside(&self.args.from, self.out).display().to_string())));
+            let paths: Vec<PathBuf> =
+                self.input.files.iter().map(|file| beside(Path::new(&file.name), self.out)).collect();
+            let file = if let [only] = paths.as_slice() { quoted(only) } else { quoted(&paths) };
+            text.push_str(&format!("  file: {file}\n"));
+        }
+        if let Some(folder) = &self.args.project.project_directory {
+            let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.clone());
+            text.push_str(&format!("  directory: {}\n", quoted(&folder)));
         }
         if !self.variables.is_empty() {
             text.push_str(&format!("  variables: {}\n", quoted(self.variables)));
@@ -375,6 +384,22 @@ mod tests {
     }
 
     #[test]
+    fn scenario_of_several_files_has_services_of_all() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        let (base, over, out, folder) = (path("a.yaml"), path("b.yaml"), path("x.yaml"), path("shop"));
+        std::fs::create_dir(&folder).expect("a folder");
+        std::fs::write(&base, "services: {web: {image: web}}").expect("a file");
+        std::fs::write(&over, "---\nservices: {db: {image: db, env_file: db.env}}").expect("a file");
+        std::fs::write(path("shop/db.env"), "A=1").expect("a file");
+        for inline in [&[][..], &["--inline"][..]] {
+            let words = ["--from", &base, "--from", &over, "--project-directory", &folder, "--out", &out, "--force"];
+            run(&typed(&[&words[..], inline].concat())).expect("it is written");
+            assert_eq!(dunlin_sim::cli::load(&out).expect("it can be read").services.len(), 2);
+        }
+    }
+
+    #[test]
     fn a_flock_of_another_size_loses_its_share_with_the_zone() {
         let dir = std::env::temp_dir().join(format!("dunlin-sizes-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a folder");
@@ -395,7 +420,7 @@ mod tests {
         let service =
             |zone| format!("{{image: x, deploy: {{placement: {{constraints: [node.labels.zone == {zone}]}}}}}}");
         let text = format!("name: x\nservices:\n  web: {}\n  db: {}\n", service("cellar"), service("b"));
-        let (_, project, _) = read("x", &text).expect("it can be read");
+        let (_, project, _) = read(&Input::from_text("x", &text)).expect("it can be read");
         let named = zones(&project, 3).expect("three are enough");
         assert_eq!(named, BTreeMap::from([(0, "cellar".to_owned()), (1, "b".to_owned())]));
         let refusal = format!("{:?}", zones(&project, 1).expect_err("one zone is not two"));
@@ -409,7 +434,7 @@ mod tests {
                     deploy: {replicas: \"${CARGO_PKG_VERSION_MAJOR:-4}\"}}\n  \
                     db: {image: db, environment: ['PASSWORD=${CARGO_PKG_VERSION:?}'], \
                     depends_on: {web: {condition: service_started, restart: true}}}\n";
-        let (_, _, kept) = read("x", text).expect("it can be read");
+        let (_, _, kept) = read(&Input::from_text("x", text)).expect("it can be read");
         let names: Vec<&String> = kept.keys().collect();
         assert_eq!(names, ["CARGO_PKG_VERSION", "CARGO_PKG_VERSION_MAJOR"], "the rest does not matter");
         assert_eq!(kept["CARGO_PKG_VERSION"], "x", "it has to be set, and its value is nobody's business");

@@ -12,7 +12,7 @@ const MAX_DURATION_NANOS: u128 = 365 * 24 * 3_600 * 1_000_000_000;
 
 const DURATION: &str = "write a number and a unit (us, ms, s, m, h), as in 30s, 1m30s or 500ms";
 const BYTES: &str = "write a number and a unit (b, k, m, g, t), as in 512m or 1.5gb";
-const CPUS: &str = "write processors with up to three decimals, as in 0.5 or 2";
+const CPUS: &str = "write a number of processors, as in 0.5 or 2";
 
 /// A decimal number in units of 1/`scale`: digits beyond are cut off. `None` if it is no decimal number.
 fn decimal(text: &str, scale: u128) -> Option<u128> {
@@ -113,20 +113,15 @@ pub(crate) fn bytes(value: &Value<'_>, log: &mut Log<'_>) -> Option<u64> {
     found
 }
 
-/// Processors, in thousandths.
+/// Processors, in thousandths, rounded up.
 pub(crate) fn cpu_milli(value: &Value<'_>, log: &mut Log<'_>) -> Option<u64> {
     let text = value.scalar(log, "a number of processors", CPUS)?;
-    let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
-    let found = decimal(text, 1_000).and_then(|n| u64::try_from(n).ok()).filter(|n| *n <= 1_000_000_000);
-    let Some(found) = found else {
+    let nanos = decimal(text.strip_suffix('.').unwrap_or(text), 1_000_000_000);
+    let found = nanos.and_then(|n| u64::try_from(n.div_ceil(1_000_000)).ok()).filter(|n| *n <= 1_000_000_000);
+    if found.is_none() {
         value.wrong(log, "a number of processors", CPUS);
-        return None;
-    };
-    if fraction.trim_end_matches('0').len() > 3 {
-        value.error(log, format!("{text} is finer than a thousandth of a processor"), CPUS);
-        return None;
     }
-    Some(found)
+    found
 }
 
 #[cfg(test)]

@@ -52,8 +52,8 @@ struct Awaited<'t> {
 pub(crate) struct Order<'t> {
     /// What each waits for, by name.
     after: BTreeMap<&'t str, Vec<Awaited<'t>>>,
-    /// Those that are to be complete, each with a place that says so.
-    ends: BTreeMap<&'t str, Place>,
+    /// Those that are to be complete.
+    ends: BTreeSet<&'t str>,
     /// All, each behind those that it waits for.
     sequence: Vec<&'t str>,
 }
@@ -81,7 +81,7 @@ impl<'t> Order<'t> {
         }
         let sequence = sequence(&after, log);
         let ended = after.values().flatten().filter(|next| next.until == Until::Finished);
-        let ends = ended.map(|next| (next.name, next.condition.clone())).collect();
+        let ends = ended.map(|next| next.name).collect();
         Self { after, ends, sequence }
     }
 
@@ -89,9 +89,9 @@ impl<'t> Order<'t> {
         self.after.get(service).map_or(&[][..], Vec::as_slice)
     }
 
-    /// Where somebody waits until a service is complete, if anybody does.
-    pub(crate) fn end(&self, service: &str) -> Option<&Place> {
-        self.ends.get(service)
+    /// True if another service waits until this one is complete.
+    pub(crate) fn is_awaited_to_end(&self, service: &str) -> bool {
+        self.ends.contains(service)
     }
 
     /// When the replicas of a service begin. Revisions follow once all services are read.
@@ -158,18 +158,13 @@ fn depended<'t>(service: &'t Entry, log: &mut Log<'_>) -> Vec<Awaited<'t>> {
     found
 }
 
-/// `links`: a name for each, by which the service asks for it. Here that is its own.
+/// `links`: each is a dependency. The other name that it may give a service is a matter of `networks`.
 fn linked<'t>(service: &'t Entry, log: &mut Log<'_>) -> Vec<Awaited<'t>> {
     let Some(node) = service.value.get("links") else { return Vec::new() };
     let links = Value::new(format!("services.{}.links", service.key), node).list(log, LINKS).unwrap_or_default();
     let link = |item: &Value<'t>| {
         let text = item.text(log, LINKS)?;
-        let (name, alias) = text.split_once(':').unwrap_or((text, text));
-        if !alias.eq_ignore_ascii_case(name) {
-            let what = format!("the service would not find {} by the name {}", quoted(name), quoted(alias));
-            item.error(log, what, format!("write '{name}', and have the service ask for '{name}'"));
-        }
-        Some(begun(name, item))
+        Some(begun(text.split_once(':').map_or(text, |(name, _)| name), item))
     };
     links.iter().filter_map(link).collect()
 }

@@ -1,7 +1,7 @@
 //! `deploy` and `restart`: how many, where, with what, and again when.
 
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::limits::MAX_REPLICAS;
@@ -13,7 +13,6 @@ use dunlin_gossip::time::Duration;
 use super::amounts::{bytes, cpu_milli, duration, positive_duration};
 use crate::problem::Log;
 use crate::schema::{self, Fields};
-use crate::tree::Kind;
 use crate::value::{Place, Value, quoted};
 
 /// Swarm's own default between two attempts.
@@ -36,19 +35,17 @@ pub(crate) struct Deploy {
     pub(crate) demand: Demand,
     pub(crate) constraints: Vec<(Constraint, Place)>,
     pub(crate) restart: RestartPolicy,
-    /// Where somebody waits until it is complete, if anybody does.
-    pub(crate) end: Option<Place>,
 }
 
 /// Reads `deploy` and `restart` of a service, which may have a schedule, and for whose end somebody may wait.
-pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, end: Option<&Place>, log: &mut Log<'_>) -> Deploy {
+pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, is_awaited: bool, log: &mut Log<'_>) -> Deploy {
     let restart = service.get("restart").and_then(|v| restart(v, log));
     let fields = service.get("deploy").and_then(|v| Fields::read(&schema::DEPLOY, v, log));
     let get = |key: &str| fields.as_ref().and_then(|f| f.get(key));
     let (reservation, limits, demand) = resources(service, get("resources"), log);
     let count = either(get("replicas"), service.get("scale"), |v, log| v.number(log, 0, MAX_REPLICAS), log);
     let mode = match cron {
-        None => mode(get("mode"), count, end, log),
+        None => mode(get("mode"), count, is_awaited, log),
         Some(cron) => scheduled(cron, get("mode"), count, log),
     };
     if let Some(value) = get("endpoint_mode") {
@@ -63,7 +60,6 @@ pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, end: Option<&Plac
         demand,
         constraints,
         restart: restart_policy(get("restart_policy"), restart, mode, log),
-        end: end.cloned(),
     }
 }
 
@@ -88,24 +84,22 @@ fn either<'a, 't, T: PartialEq>(
 /// How many there are to be, and where that is said.
 type Count<'a, 't> = Option<(u32, &'a Value<'t>)>;
 
-fn mode(mode: Option<&Value<'_>>, count: Count<'_, '_>, end: Option<&Place>, log: &mut Log<'_>) -> Mode {
+fn mode(mode: Option<&Value<'_>>, count: Count<'_, '_>, is_awaited: bool, log: &mut Log<'_>) -> Mode {
     let number = count.map_or(1, |(number, _)| number);
     let replicated = Mode::Replicated(number);
     let job = Mode::Job(Job { completions: number, ..Job::default() });
     let remedy = "write replicated, global, replicated-job or global-job";
     let text = mode.and_then(|mode| Some((mode, mode.text(log, remedy)?)));
     match text {
-        None | Some((_, "replicated")) => {
-            // Compose starts nothing again of which nothing is said, so that there such a service ends by itself.
-            let Some(at) = end else { return replicated };
-            let what = "that service runs as a job, since it is to be complete";
-            log.warn(at.mark, &at.path, what, "write deploy.mode: replicated-job there to say so");
-            job
-        }
+        // Compose starts nothing again of which nothing is said, so that there such a service ends by itself.
+        None | Some((_, "replicated")) if is_awaited => job,
+        None | Some((_, "replicated")) => replicated,
         Some((_, global @ ("global" | "global-job"))) => {
-            if let Some((_, at)) = count {
+            if let Some((number, at)) = count {
                 let what = format!("a {global} service runs once on each node and has no number of replicas");
-                at.error(log, what, "remove it, or write mode: replicated or replicated-job");
+                let remedy = "remove it, or write mode: replicated or replicated-job";
+                // Ignoring 0 would start a service that its author has switched off.
+                if number == 0 { at.error(log, what, remedy) } else { at.warn_once(log, what, remedy) }
             }
             if global == "global" { Mode::Global } else { Mode::GlobalJob(Job::default()) }
         }
@@ -142,21 +136,28 @@ fn scheduled(cron: Cron, mode: Option<&Value<'_>>, count: Count<'_, '_>, log: &m
 /// Names answer as Swarm has it for `dnsrr`.
 fn endpoint_mode(value: &Value<'_>, log: &mut Log<'_>) {
     let remedy = "write dnsrr, or remove it";
-    if let Some(other) = value.text(log, remedy).filter(|text| *text != "dnsrr") {
-        let what = format!("{} is not supported yet: names always answer with the nodes' addresses", quoted(other));
-        value.error(log, what, remedy);
+    match value.text(log, remedy) {
+        None | Some("dnsrr") => {}
+        Some("vip") => {
+            value.warn_once(log, "there is no virtual IP: a name answers with all replicas, as dnsrr", remedy)
+        }
+        Some(other) => value.error(log, format!("{} is no endpoint mode", quoted(other)), remedy),
     }
 }
 
-/// `platform`: the processor that its node has. All nodes run Linux, and their engines are told nothing.
+/// `platform`, written `OS[/ARCH[/VARIANT]]` or `ARCH`: a constraint on the node's processor. The engine is not told.
 fn platform(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constraint> {
     let remedy = "write linux/amd64 or linux/arm64, or remove it";
-    let text = value.text(log, remedy)?;
-    let arch = text.strip_prefix("linux/").map(|arch| if arch == "arm64/v8" { "arm64" } else { arch });
-    let arch = arch.filter(|arch| !arch.is_empty() && arch.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_'));
-    let Some(arch) = arch else {
-        value.error(log, format!("nodes are not known by the platform {}", quoted(text)), remedy);
-        return None;
+    let text = value.text(log, remedy)?.to_ascii_lowercase();
+    let is_word = |arch: &str| !arch.is_empty() && arch.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    let arch = match text.split('/').collect::<Vec<_>>().as_slice() {
+        ["linux"] => return None,
+        ["linux", arch] | ["linux", arch, _] if is_word(arch) => *arch,
+        [arch @ ("amd64" | "x86_64" | "arm64" | "aarch64" | "arm")] => *arch,
+        _ => {
+            value.warn_once(log, format!("the platform {} is ignored: all nodes run Linux", quoted(&text)), remedy);
+            return None;
+        }
     };
     let attribute = "node.platform.arch";
     Some(Constraint { attribute: attribute.into(), op: ConstraintOp::Equal, value: spelled(attribute, arch).into() })
@@ -171,26 +172,25 @@ fn resources(service: &Fields<'_>, value: Option<&Value<'_>>, log: &mut Log<'_>)
     let reserved = block("reservations").and_then(|v| Fields::read(&schema::RESERVATIONS, v, log));
     let limit = |key: &str| limits.as_ref().and_then(|f| f.get(key));
     let reserve = |key: &str| reserved.as_ref().and_then(|f| f.get(key));
-    let older = |key: &str| service.get(key).filter(|value| !is_none(value));
-    let cpu_limit = either(limit("cpus"), older("cpus"), cpu_milli, log);
-    let memory_limit = either(limit("memory"), older("mem_limit"), bytes, log);
-    let pids_limit = either(limit("pids"), older("pids_limit"), |v, log| v.number(log, 1, u32::MAX), log);
-    let cpu = either(reserve("cpus"), None, cpu_milli, log);
-    let memory = either(reserve("memory"), older("mem_reservation"), bytes, log);
-    for (limit, at) in [cpu_limit, memory_limit].into_iter().flatten() {
-        if limit == 0 {
-            at.error(log, "a limit of zero", "leave it out for no limit");
-        }
-    }
+    let cpu_limit = either(limit("cpus"), service.get("cpus"), cpu_milli, log);
+    let memory_limit = either(limit("memory"), service.get("mem_limit"), bytes, log);
+    let pids_limit = either(limit("pids"), service.get("pids_limit"), |v, log| v.number(log, 1, u32::MAX), log);
+    let mut cpu = either(reserve("cpus"), None, cpu_milli, log);
+    let memory = either(reserve("memory"), service.get("mem_reservation"), bytes, log);
     if let (true, Some((1..LEAST_MEMORY, at))) = (service.get("image").is_some(), memory_limit) {
         at.error(log, "no container can have so little memory", "write 6m or more, or leave it out for no limit");
     }
-    for (reserved, limit) in [(cpu, cpu_limit), (memory, memory_limit)] {
-        if let (Some((reserved, at)), Some((limit, _))) = (reserved, limit)
-            && reserved > limit
-        {
-            at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
-        }
+    if let Some(((reserved, at), (limit, _))) = cpu.zip(cpu_limit)
+        && reserved > limit
+    {
+        at.warn_once(log, "more cpus are reserved than the limit allows, so the limit is reserved", "reserve less");
+        cpu = cpu_limit;
+    }
+    // Docker Engine refuses this too.
+    if let Some(((reserved, at), (limit, _))) = memory.zip(memory_limit)
+        && reserved > limit
+    {
+        at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
     }
     let amount = |found: Option<(u64, &Value<'_>)>| found.map(|(amount, _)| amount);
     let limits = Resources {
@@ -209,11 +209,6 @@ fn resources(service: &Fields<'_>, value: Option<&Value<'_>>, log: &mut Log<'_>)
         ..Demand::default()
     };
     (reservation, limits, demand)
-}
-
-/// Docker reads 0 as no amount in the older keys, and -1 as well.
-fn is_none(value: &Value<'_>) -> bool {
-    matches!(&value.node.kind, Kind::Scalar(scalar) if matches!(scalar.text.as_str(), "0" | "-1"))
 }
 
 fn placement(value: &Value<'_>, log: &mut Log<'_>) -> Vec<(Constraint, Place)> {
@@ -244,7 +239,7 @@ fn operator(text: &str) -> Option<(ConstraintOp, (&str, &str))> {
     Some((op, text.split_once(sign)?))
 }
 
-/// Reads a constraint.
+/// Reads a constraint. None for one that is wrong, or that every node meets.
 pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constraint> {
     let text = value.text(log, CONSTRAINT)?;
     let Some((op, (attribute, operand))) = operator(text) else {
@@ -252,22 +247,17 @@ pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constra
         return None;
     };
     let (attribute, operand) = (attribute.trim(), operand.trim());
-    let fault = match attribute {
-        "node.hostname" | "node.id" | "node.platform.os" | "node.platform.arch" => None,
-        "node.role" => {
-            Some(("there are no managers and workers: all nodes are equal", "use a label: node.labels.NAME == VALUE"))
-        }
-        _ if attribute.starts_with("engine.labels.") => {
-            Some(("labels of the engine are not read", "label the node itself: node.labels.NAME == VALUE"))
-        }
-        _ if attribute.strip_prefix("node.labels.").is_some_and(is_label) => None,
-        _ => Some((
-            "nodes have no such attribute",
-            "use node.labels.NAME, node.hostname, node.id, node.platform.os or node.platform.arch",
-        )),
-    };
-    if let Some((why, remedy)) = fault {
-        value.error(log, format!("the constraint {} cannot be met: {why}", quoted(text)), remedy);
+    if attribute == "node.role" && matches!(operand.to_ascii_lowercase().as_str(), "manager" | "worker") {
+        let what = "constraints on node.role are ignored: every node is both manager and worker";
+        value.warn_once(log, what, "use node.labels.NAME to choose nodes");
+        return None;
+    }
+    let attribute = &node_attribute(attribute, value, log);
+    let is_known =
+        matches!(attribute.as_str(), "node.hostname" | "node.id" | "node.platform.os" | "node.platform.arch");
+    if !is_known && !attribute.strip_prefix("node.labels.").is_some_and(is_label) {
+        let what = format!("the constraint {} cannot be met: nodes have no such attribute", quoted(text));
+        value.error(log, what, "use node.labels.NAME, node.hostname, node.id, node.platform.os or node.platform.arch");
         return None;
     }
     if operand.is_empty() {
@@ -280,7 +270,14 @@ pub(super) fn constraint(value: &Value<'_>, log: &mut Log<'_>) -> Option<Constra
         value.error(log, format!("{} is no value of a constraint", quoted(operand)), CONSTRAINT);
         return None;
     }
-    Some(Constraint { attribute: attribute.to_string(), op, value: spelled(attribute, operand).to_string() })
+    Some(Constraint { attribute: attribute.clone(), op, value: spelled(attribute, operand).to_string() })
+}
+
+/// The attribute of a node that stands for one of Swarm: a label of the engine is read as a label of the node.
+pub(super) fn node_attribute(attribute: &str, at: &Value<'_>, log: &mut Log<'_>) -> String {
+    let Some(label) = attribute.strip_prefix("engine.labels.") else { return attribute.to_string() };
+    at.warn_once(log, "engine.labels are read as node.labels", "give the nodes these labels with dunlin node label");
+    format!("node.labels.{label}")
 }
 
 pub(super) fn is_label(name: &str) -> bool {
@@ -302,8 +299,8 @@ type Restart = (RestartCondition, Option<u32>);
 fn restart(value: &Value<'_>, log: &mut Log<'_>) -> Option<Restart> {
     let text = value.text(log, RESTART)?;
     match text {
-        "no" => return Some((RestartCondition::None, None)),
-        "always" | "unless-stopped" => return Some((RestartCondition::Any, None)),
+        "no" | "none" => return Some((RestartCondition::None, None)),
+        "always" | "unless-stopped" | "any" => return Some((RestartCondition::Any, None)),
         "on-failure" => return Some((RestartCondition::OnFailure, None)),
         _ => {}
     }

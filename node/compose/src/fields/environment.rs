@@ -30,15 +30,12 @@ pub(crate) fn environment(
     log: &mut Log<'_>,
 ) -> BTreeMap<String, String> {
     let mut found: BTreeMap<String, String> = BTreeMap::new();
-    let mut seen: BTreeMap<String, Mark> = BTreeMap::new();
     let mut add = |name: &str, text: Option<&str>, at: &Value<'_>, mark: Mark, log: &mut Log<'_>| {
         if !is_good_name(name, at, mark, log) {
             return;
         }
-        if let Some(first) = seen.insert(name.into(), mark) {
-            let what = format!("the variable {name} is given twice, first at {}", log.place(first));
-            log.error(mark, &at.path, what, "keep one of the two");
-        }
+        // The last mention of a variable wins, also one without a value.
+        found.remove(name);
         if let Some(text) = text.map(ToString::to_string).or_else(|| given(name)) {
             if let Some(port) = told.get(name)
                 && port.is_none_or(|port| text != port.to_string())
@@ -89,7 +86,7 @@ fn contradicts(name: &str, port: Option<u16>, at: &Value<'_>, mark: Mark, log: &
 }
 
 fn is_good_name(name: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
-    if name.is_empty() || name.contains(['=', '\0']) || name.chars().any(char::is_whitespace) {
+    if name.is_empty() || name.contains(['=', '\0']) || name.ends_with(char::is_whitespace) {
         log.error(mark, &at.path, format!("{} cannot name a variable", quoted(name)), FORMS);
         return false;
     }

@@ -16,8 +16,6 @@ use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
 const TEST: &str = "write a command, [CMD, program, argument...], [CMD-SHELL, command] or [NONE]";
-/// Largest number of failures in a row that can be asked for.
-const MAX_RETRIES: u32 = 1_000;
 
 /// Docker's own defaults.
 const COMPOSE_DEFAULTS: Times = Times {
@@ -51,7 +49,7 @@ impl Times {
         if let Some(found) = fields.get("timeout").and_then(|v| positive_duration(v, log)) {
             times.timeout = found;
         }
-        if let Some(found) = fields.get("retries").and_then(|v| v.number(log, 1, MAX_RETRIES)) {
+        if let Some(found) = fields.get("retries").and_then(|v| v.number(log, 1, u32::MAX)) {
             times.retries = found;
         }
         if let Some(found) = fields.get("start_period").and_then(|v| duration(v, log)) {
@@ -71,24 +69,16 @@ pub(crate) fn compose(value: &Value<'_>, log: &mut Log<'_>) -> Option<HealthChec
     let fields = Fields::read(&schema::HEALTHCHECK, value, log)?;
     let times = COMPOSE_DEFAULTS.read(&fields, log);
     let disabled = fields.get("disable").and_then(|v| v.boolean(log)).unwrap_or(false);
-    let test = fields.get("test");
-    match (disabled, test) {
-        (true, None) => None,
-        (true, Some(test)) => {
-            let probe = command(test, log);
-            if probe.is_some() {
-                test.error(log, "the check is disabled, and has a test", "keep one of 'disable' and 'test'");
-            }
-            None
-        }
-        (false, Some(test)) => command(test, log).map(|argv| times.check(Probe::Command(argv))),
-        (false, None) => {
-            if fields.get("disable").is_none() {
-                value.error(log, "a health check without 'test'", "add 'test', or a check in x-dunlin.healthcheck");
-            }
-            None
-        }
+    if disabled {
+        return None;
     }
+    let test = fields.get("test").filter(|test| !matches!(&test.node.kind, Kind::List(items) if items.is_empty()));
+    let Some(test) = test else {
+        let what = "a health check without 'test' checks nothing: dunlin does not use the image's HEALTHCHECK";
+        value.warn_once(log, what, "add 'test'");
+        return None;
+    };
+    command(test, log).map(|argv| times.check(Probe::Command(argv)))
 }
 
 /// The program of a test; none for `[NONE]` and for what is wrong.
@@ -112,7 +102,7 @@ fn command(test: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
     let words: Vec<Option<&str>> = items.iter().map(|item| item.text(log, TEST)).collect();
     let words: Vec<&str> = words.into_iter().collect::<Option<_>>()?;
     match words.as_slice() {
-        ["NONE"] => None,
+        [] | ["NONE", ..] => None,
         ["CMD", program, ..] if !program.is_empty() => Some(words.iter().skip(1).map(|w| (*w).to_string()).collect()),
         ["CMD-SHELL", line, arguments @ ..] => {
             if !arguments.is_empty() {
@@ -126,17 +116,9 @@ fn command(test: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
             test.error(log, "the command of the test is missing", TEST);
             None
         }
-        ["NONE", ..] => {
-            test.error(log, "NONE takes nothing", "write [NONE]");
-            None
-        }
         [first, ..] => {
             let what = format!("a test begins with CMD, CMD-SHELL or NONE, not with {}", quoted(first));
             test.error(log, what, TEST);
-            None
-        }
-        [] => {
-            test.error(log, "the test is empty", TEST);
             None
         }
     }

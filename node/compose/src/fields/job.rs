@@ -1,7 +1,6 @@
 //! Work that runs to completion: what `x-dunlin.job` says of a service whose `deploy.mode` makes it a job.
 
 use alloc::format;
-use alloc::string::ToString;
 
 use dunlin_gossip::limits::MAX_REPLICAS;
 use dunlin_gossip::model::{Job, RestartCondition};
@@ -32,7 +31,11 @@ pub(super) fn job(
     };
     for key in ["update_config", "rollback_config"] {
         if let Some(at) = get(key) {
-            at.error(log, "a job has no rollouts: a changed one begins anew", "remove it");
+            at.warn_once(
+                log,
+                format!("'{key}' is ignored: a changed job starts again from the beginning"),
+                "remove it",
+            );
         }
     }
     if let Some(at) = dunlin.and_then(|f| f.get("canary")) {
@@ -43,11 +46,8 @@ pub(super) fn job(
     if deploy.restart.condition == RestartCondition::Any
         && let Some(at) = of_policy("condition").or_else(|| service.get("restart"))
     {
-        let what = match &deploy.end {
-            None => "a job is not run again once it has finished".to_string(),
-            Some(end) => format!("it would never be complete, for which somebody waits at {}", log.place(end.mark)),
-        };
-        at.error(log, what, "write on-failure, or none, or leave it out");
+        at.warn_once(log, "a job restarts only after a failure", "write on-failure, or leave it out");
+        deploy.restart.condition = RestartCondition::OnFailure;
     }
     let attempts = deploy.restart.max_attempts.take();
     job.backoff_limit = match deploy.restart.condition {

@@ -18,29 +18,21 @@ const RESERVED: &str = "dunlin.";
 /// The label by which names know ports that speak HTTPS and are called otherwise.
 const ALSO_HTTPS: &str = "dns-https";
 
-/// The labels of both places; what stands in both must be the same. And what the ports say by one, unless the author did.
+/// The labels of `deploy` and of the service, which wins, as does the last of two in one list. Ports may add one.
 pub(crate) fn labels(
     ports: &[Port],
     service: Option<&Value<'_>>,
     deploy: Option<&Value<'_>>,
     log: &mut Log<'_>,
 ) -> BTreeMap<String, String> {
-    let mut found: BTreeMap<String, (String, Mark)> = BTreeMap::new();
-    for value in [service, deploy].into_iter().flatten() {
+    let mut labels = BTreeMap::new();
+    for value in [deploy, service].into_iter().flatten() {
         each(value, log, |name, text, at, mark, log| {
-            if !is_good(name, text, at, mark, log) {
-                return;
-            }
-            match found.get(name) {
-                Some((held, first)) if held != text => {
-                    let what = format!("the label {name} is given twice, first at {}", log.place(*first));
-                    log.error(mark, &at.path, what, "keep one of the two");
-                }
-                _ => drop(found.insert(name.to_string(), (text.to_string(), mark))),
+            if is_good(name, text, at, mark, log) {
+                labels.insert(name.to_string(), text.to_string());
             }
         });
     }
-    let mut labels: BTreeMap<String, String> = found.into_iter().map(|(name, (text, _))| (name, text)).collect();
     let https: Vec<&str> = ports.iter().filter(|port| port.is_https).map(|port| &*port.spec.name).collect();
     if !https.is_empty() {
         labels.entry(ALSO_HTTPS.to_string()).or_insert_with(|| https.join(","));
@@ -76,7 +68,7 @@ pub(super) fn each(
 }
 
 fn is_good(name: &str, text: &str, at: &Value<'_>, mark: Mark, log: &mut Log<'_>) -> bool {
-    let fault = if name.is_empty() || name.chars().any(char::is_whitespace) {
+    let fault = if name.trim().is_empty() {
         Some((format!("{} cannot name a label", quoted(name)), FORMS))
     } else if name.starts_with(RESERVED) {
         Some((

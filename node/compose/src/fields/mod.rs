@@ -7,6 +7,7 @@ mod deploy;
 mod environment;
 mod files;
 mod health;
+mod hosts;
 mod job;
 mod labels;
 mod naming;
@@ -21,6 +22,7 @@ mod waves;
 mod workload;
 
 pub(crate) use depends::Order;
+pub(crate) use hosts::check_container_names;
 pub(crate) use networks::networks;
 pub(crate) use placing::Places;
 pub(crate) use ports::Port;

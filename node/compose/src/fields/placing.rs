@@ -10,7 +10,7 @@ use dunlin_gossip::model::{
 };
 
 use super::amounts::bytes;
-use super::deploy::{constraint, is_label};
+use super::deploy::{constraint, is_label, node_attribute};
 use crate::problem::Log;
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
@@ -45,7 +45,7 @@ pub(super) fn placing(
     let deploy = |key: &str| deploy.as_ref().and_then(|f| f.get(key));
     if let Some(fields) = deploy("placement").and_then(|v| Fields::quiet(&schema::PLACEMENT, v)) {
         if let Some(value) = fields.get("max_replicas_per_node") {
-            placing.max_per_node = per_node(value, log);
+            placing.max_per_node = value.number(log, 1, u32::MAX);
             places.per_node = Some(value.place());
         }
         placing.spread = fields.get("preferences").map(|v| preferences(v, log)).unwrap_or_default();
@@ -76,15 +76,6 @@ pub(super) fn placing(
     let placed = |item: &Value<'_>, log: &mut Log<'_>| Some((constraint(item, log)?, item.place()));
     let constraints = get("constraints").map(|v| rules(v, log, placed)).unwrap_or_default();
     (placing, constraints)
-}
-
-fn per_node(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
-    let most = value.number(log, 0, u32::MAX)?;
-    if most == 0 {
-        let what = "0 replicas on a node are none anywhere (Swarm reads 0 as no bound)";
-        value.error(log, what, "leave it out for no bound, or write at least 1");
-    }
-    (most > 0).then_some(most)
 }
 
 fn preemptible(value: &Value<'_>, log: &mut Log<'_>) -> Option<Preemptible> {
@@ -120,7 +111,12 @@ fn preferences(value: &Value<'_>, log: &mut Log<'_>) -> Vec<String> {
             return None;
         };
         let text = spread.text(log, SPREAD)?;
-        let label = text.strip_prefix("node.labels.").filter(|label| is_label(label));
+        // Replicas spread over nodes by default.
+        if matches!(text, "node.id" | "node.hostname") {
+            return None;
+        }
+        let attribute = node_attribute(text, spread, log);
+        let label = attribute.strip_prefix("node.labels.").filter(|label| is_label(label));
         if label.is_none() {
             spread.error(log, format!("{} is no label to spread over", quoted(text)), SPREAD);
         }

@@ -1,6 +1,6 @@
 //! `ports`, short and long, and the names that ports get; `expose`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -140,8 +140,8 @@ pub(crate) fn ports(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> V
 }
 
 fn protocol(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<Protocol> {
-    match text {
-        "tcp" => Some(Protocol::Tcp),
+    match text.to_ascii_lowercase().as_str() {
+        "tcp" | "" => Some(Protocol::Tcp),
         "udp" => Some(Protocol::Udp),
         _ => {
             value.error(log, format!("{} is no protocol of a port here", quoted(text)), "write tcp or udp");
@@ -182,6 +182,11 @@ fn host_ip(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<bool> {
     }
 }
 
+/// True for a published port that Docker chooses itself: `0:80`, or `${UNSET}:80`.
+fn is_left_to_node(published: &str) -> bool {
+    matches!(published, "" | "0")
+}
+
 fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
     let text = value.scalar(log, "a port", FORMS)?;
     let (ports, proto) = text.rsplit_once('/').unwrap_or((text, "tcp"));
@@ -191,12 +196,12 @@ fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
         Some((published, target)) => (Some(published), target),
     };
     let (ip, published) = match published.and_then(|p| p.rsplit_once(':')) {
-        Some((ip, published)) => (ip, Some(published).filter(|p| !p.is_empty())),
+        Some((ip, published)) => (ip, Some(published)),
         None => ("", published),
     };
     let is_local = host_ip(ip, value, log);
     let target = span(target, "port", value, log);
-    let published = published.map(|p| span(p, "published port", value, log));
+    let published = published.filter(|p| !is_left_to_node(p)).map(|p| span(p, "published port", value, log));
     let published = published.map_or(Some(None), |p| p.map(Some));
     Some(Item {
         name: None,
@@ -214,6 +219,9 @@ fn long(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Option<Item> 
     let mut port = |key: &str, what: &str, log: &mut Log<'_>| {
         let field = fields.get(key)?;
         let text = field.scalar(log, "a port", "write a number from 1 to 65535");
+        if key == "published" && text.is_some_and(is_left_to_node) {
+            return None;
+        }
         let found = text.and_then(|text| span(text, what, field, log));
         broken |= found.is_none();
         found
@@ -238,11 +246,9 @@ fn long(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Option<Item> 
     }
     if let Some(field) = fields.get("name") {
         item.name = field.text(log, "write a name").and_then(|text| name(text, field, log));
-        broken |= item.name.is_none();
     }
     if let Some(field) = fields.get("app_protocol") {
         item.speaks = field.text(log, SPEAKS).and_then(|text| speaks(text, item.name.as_deref(), field, log));
-        broken |= item.speaks.is_none();
     }
     if let Some(field) = fields.get("mode") {
         mode(field, log);
@@ -263,7 +269,7 @@ fn name(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
         return Some(text.into());
     }
     let remedy = format!("use letters, digits, '-' and '_', at most {MAX_PORT_NAME}, beginning with a letter or digit");
-    value.error(log, format!("{} cannot name a port", quoted(text)), remedy);
+    value.warn_once(log, format!("{} cannot name a port in DNS and is ignored", quoted(text)), remedy);
     None
 }
 
@@ -272,7 +278,7 @@ fn speaks(text: &str, name: Option<&str>, value: &Value<'_>, log: &mut Log<'_>) 
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let is_word = text.bytes().next().is_some_and(|b| b.is_ascii_lowercase());
     if !is_word || !text.bytes().all(inner) || text.len() > MAX_PORT_NAME {
-        value.error(log, format!("{} is no application protocol", quoted(text)), SPEAKS);
+        value.warn_once(log, format!("{} is no application protocol and is ignored", quoted(text)), SPEAKS);
         return None;
     }
     if let Some(name) = name.filter(|name| !name.eq_ignore_ascii_case(text) && text != HTTPS) {
@@ -307,26 +313,11 @@ fn is_where_it_listens(draft: &mut Draft, log: &mut Log<'_>) -> bool {
     is_there
 }
 
-/// `expose`: ports at which others of the file would ask for the service. They find only what is published.
-pub(super) fn expose(value: &Value<'_>, service: &str, ports: &[Port], log: &mut Log<'_>) {
+/// `expose` only documents ports, in Docker Compose too. This checks that it is a list of scalars.
+pub(super) fn expose(value: &Value<'_>, log: &mut Log<'_>) {
     const FORM: &str = "write a list of ports, as in [\"3306\", \"53/udp\"]";
-    let numbers = |port: &Port| {
-        let protocol = port.spec.protocol;
-        [port.written, port.spec.published].into_iter().flatten().map(move |number| (protocol, number))
-    };
-    let published: BTreeSet<(Protocol, u16)> = ports.iter().flat_map(numbers).collect();
     for item in value.list(log, FORM).unwrap_or_default() {
-        let Some(text) = item.scalar(log, "a port", FORM) else { continue };
-        let (numbers, suffix) = text.rsplit_once('/').unwrap_or((text, "tcp"));
-        let Some(protocol) = protocol(suffix, &item, log) else { continue };
-        let Some(asked) = span(numbers, "port", &item, log) else { continue };
-        let is_there = |number| published.contains(&(protocol, number));
-        if asked.len() > u32::from(MAX_SPAN) || !(asked.first..=asked.last).all(is_there) {
-            let what = format!("others cannot ask for {service}:{numbers}, since 'ports' does not publish that");
-            let port = format!("\"{numbers}:{numbers}/{}\"", protocol.as_str()).replace("/tcp", "");
-            let remedy = format!("write {port} there, which opens it to whoever reaches the host, or remove this");
-            item.error(log, what, remedy);
-        }
+        item.scalar(log, "a port", FORM);
     }
 }
 

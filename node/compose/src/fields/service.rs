@@ -22,7 +22,7 @@ use crate::schema::{self, Fields};
 use crate::tree::Node;
 use crate::value::{Member, Value, quoted};
 
-/// Keys that stand for an image: where one was refused, a missing image is explained.
+/// Keys that stand for an image. A service that has one of them and no image is refused, and is no process.
 const IMAGE_SOURCES: [&str; 3] = ["build", "extends", "provider"];
 
 /// A service and where its ports were written, for comparison across services.
@@ -58,7 +58,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         has_host_network: is_on_host && fields.get("image").is_some(),
         has_http_check: dunlin_check.is_some_and(health::asks_for_http),
     };
-    let ports = reached(member.name, &fields, dunlin_fields.as_ref(), context, log);
+    let ports = reached(&fields, dunlin_fields.as_ref(), context, log);
     let dunlin = dunlin(dunlin_fields.as_ref(), &ports, log);
     let compose_check = fields.get("healthcheck").and_then(|v| health::compose(v, log));
     if let (Some(_), Some(at)) = (fields.get("healthcheck"), dunlin_check) {
@@ -70,7 +70,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     let mut places = Places::default();
     let (mut placing, more) = placing::placing(&fields, dunlin_fields.as_ref(), &mut places, log);
     let cron = dunlin_fields.as_ref().and_then(|f| f.get("schedule")).map(|v| schedule::schedule(v, log));
-    let mut deploy = deploy::deploy(&fields, cron, order.end(member.name), log);
+    let mut deploy = deploy::deploy(&fields, cron, order.is_awaited_to_end(member.name), log);
     job::job(&fields, deploy_fields.as_ref(), dunlin_fields.as_ref(), &mut deploy, log);
     let limit = deploy.demand.pids_limit;
     if placing.further.pids == 0 {
@@ -89,7 +89,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     let constraints;
     (constraints, places.constraints) = deploy.constraints.into_iter().chain(more).chain(on_data).unzip();
     let rollout = rollout::rollout(deploy_fields.as_ref(), dunlin_fields.as_ref(), deploy.mode, log);
-    let stop = workload::stop(&fields, log);
+    let stop = workload::stop(&fields, context.is_exec, log);
     let spec = ServiceSpec {
         workload: workload?,
         environment: environment.unwrap_or_default(),
@@ -114,26 +114,14 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     Some(Read { service, ports, rollout, places })
 }
 
-/// The ports at which others reach a service, which they do by its own name.
-fn reached(
-    service: &str,
-    fields: &Fields<'_>,
-    dunlin: Option<&Fields<'_>>,
-    context: Context,
-    log: &mut Log<'_>,
-) -> Vec<Port> {
+/// The ports at which others reach a service.
+fn reached(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: Context, log: &mut Log<'_>) -> Vec<Port> {
     let mut ports = fields.get("ports").map(|v| ports(v, context, log)).unwrap_or_default();
     if let Some(range) = dunlin.and_then(|f| f.get("ports")) {
         service_range(range, &mut ports, log);
     }
     if let Some(value) = fields.get("expose") {
-        expose(value, service, &ports, log);
-    }
-    if let Some(value) = fields.get("container_name")
-        && let Some(other) = value.text(log, "write a name").filter(|name| !name.eq_ignore_ascii_case(service))
-    {
-        let what = format!("others reach this service as '{service}', and not as {}", quoted(other));
-        log.warn(value.mark(), &value.path, what, format!("have them ask for '{service}'"));
+        expose(value, log);
     }
     ports
 }

@@ -13,7 +13,7 @@ use crate::problem::Log;
 use crate::schema::Fields;
 use crate::tree::Kind;
 use crate::value::{Member, Value, quoted};
-use crate::words::{self, WordsError};
+use crate::words::{self, ShellSign, Words, WordsError};
 
 const IMAGE: &str = "write the reference of an image, as in nginx:1.29";
 const COMMAND: &str = "write a command as one text, or as a list of texts";
@@ -36,12 +36,13 @@ pub(crate) fn workload(
     explained: bool,
     log: &mut Log<'_>,
 ) -> Option<Workload> {
-    let entrypoint = fields.get("entrypoint").map(|v| argv(v, log));
-    let command = fields.get("command").map(|v| argv(v, log));
-    let working_dir = fields.get("working_dir").map(|v| directory(v, log));
     let image = fields.get("image");
-    let name = image.map(|v| reference(v, log));
     let is_container = image.is_some() || explained;
+    let entrypoint = fields.get("entrypoint").map(|v| argv(v, is_container, log));
+    let command = fields.get("command").map(|v| argv(v, is_container, log));
+    let working_dir = fields.get("working_dir").map(|v| directory(v, is_container, log));
+    let name = image.map(|v| reference(v, log));
+    check_build(service, image.is_some(), log);
     let options = if is_container { container::options(fields, log) } else { Vec::new() };
     let user = if is_container { None } else { container::of_process(fields, log) };
     // What was meant for a container must not run on the host because its name was forgotten.
@@ -57,6 +58,9 @@ pub(crate) fn workload(
     if let Some(name) = name {
         return Some(Workload::Docker(Image { image: name?, entrypoint, command, working_dir, options }));
     }
+    if explained {
+        return None;
+    }
     let argv: Vec<String> = entrypoint.into_iter().flatten().chain(command.into_iter().flatten()).collect();
     match argv.first() {
         Some(program) if !program.is_empty() => Some(Workload::Exec(Exec { argv, working_dir, user })),
@@ -66,13 +70,24 @@ pub(crate) fn workload(
             None
         }
         None => {
-            if !explained {
-                let what = "the service has neither an image nor a command";
-                let remedy = "add 'image' to run a container, or 'command' to run a process of the host";
-                log.error(service.mark, &service.value.path, what, remedy);
-            }
+            let what = "the service has neither an image nor a command";
+            let remedy = "add 'image' to run a container, or 'command' to run a process of the host";
+            log.error(service.mark, &service.value.path, what, remedy);
             None
         }
+    }
+}
+
+/// `build`: dunlin pulls the `image` beside it instead, and refuses a service without one.
+fn check_build(service: &Member<'_>, has_image: bool, log: &mut Log<'_>) {
+    let Some(build) = service.value.node.entries().iter().find(|entry| entry.key == "build") else { return };
+    let path = format!("{}.build", service.value.path);
+    if !has_image {
+        let remedy = "add 'image: REGISTRY/NAME', then run docker compose build --push";
+        log.error(build.mark, &path, "dunlin does not build images yet", remedy);
+    } else if !build.value.is_null() {
+        let remedy = "push the image after each change: docker compose build --push";
+        log.warn_once(build.mark, &path, "'build' is ignored, and nodes pull the 'image'", remedy);
     }
 }
 
@@ -125,7 +140,7 @@ fn is_digest(text: &str) -> bool {
 }
 
 /// A command as a list: a text is split as Compose does it, and no shell is involved.
-fn argv(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
+fn argv(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option<Vec<String>> {
     match &value.node.kind {
         Kind::Map(_) => {
             value.wrong(log, "a text or a list", COMMAND);
@@ -136,7 +151,15 @@ fn argv(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
             words.into_iter().map(|word| word.map(ToString::to_string)).collect()
         }
         Kind::Scalar(_) => match words::split(value.text(log, COMMAND)?) {
-            Ok(words) => Some(words),
+            Ok(Words { words, shell_sign: None }) => Some(words),
+            Ok(Words { words, shell_sign: Some(sign) }) if is_container => {
+                if let ShellSign::Ends(sign) = sign {
+                    let what =
+                        format!("no shell runs this command, so it ends before the '{sign}', as in Docker Compose");
+                    log.warn(value.mark(), &value.path, what, SHELL);
+                }
+                Some(words)
+            }
             Err(WordsError::Unclosed(quote)) => {
                 value.error(log, format!("a {quote} is never closed"), "close it");
                 None
@@ -145,7 +168,8 @@ fn argv(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
                 value.error(log, "the command ends in a lone backslash", "remove it, or write two");
                 None
             }
-            Err(WordsError::Shell(sign)) => {
+            Ok(Words { shell_sign: Some(ShellSign::Ends(sign) | ShellSign::Stays(sign)), .. })
+            | Err(WordsError::Shell(sign)) => {
                 value.error(
                     log,
                     format!("'{sign}' means something only to a shell, and none runs this command"),
@@ -157,8 +181,12 @@ fn argv(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
     }
 }
 
-fn directory(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
+fn directory(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, "write an absolute path")?;
+    if !text.starts_with('/') && is_container {
+        value.warn_once(log, "a relative working_dir counts from the container's root", "write an absolute path");
+        return Some(format!("/{text}"));
+    }
     if !text.starts_with('/') {
         let what = format!("{} is relative, and to nothing that all nodes share", quoted(text));
         value.error(log, what, "write an absolute path");
@@ -168,26 +196,33 @@ fn directory(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
 }
 
 /// `stop_signal` and `stop_grace_period`.
-pub(crate) fn stop(fields: &Fields<'_>, log: &mut Log<'_>) -> StopPolicy {
-    let signal = fields.get("stop_signal").and_then(|v| signal(v, log)).unwrap_or_else(|| "SIGTERM".into());
+pub(crate) fn stop(fields: &Fields<'_>, is_process: bool, log: &mut Log<'_>) -> StopPolicy {
+    let signal = fields.get("stop_signal").and_then(|v| signal(v, is_process, log)).unwrap_or_else(|| "SIGTERM".into());
     let grace = fields.get("stop_grace_period").and_then(|v| duration(v, log)).unwrap_or(DEFAULT_GRACE);
     StopPolicy { signal, grace }
 }
 
 /// A signal's full name, from any form that Docker takes.
-fn signal(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
+fn signal(value: &Value<'_>, is_process: bool, log: &mut Log<'_>) -> Option<String> {
     let text = value.scalar(log, "a signal", SIGNAL)?;
     let upper = text.to_ascii_uppercase();
     let short = upper.strip_prefix("SIG").unwrap_or(&upper);
     let by_number = || text.parse::<usize>().ok().and_then(|n| n.checked_sub(1)).and_then(|i| SIGNALS.get(i)).copied();
-    let found = SIGNALS.iter().copied().find(|name| *name == short).or_else(by_number);
+    let real_time = Some(short).filter(|name| !is_process && is_real_time(name));
+    let found = SIGNALS.iter().copied().find(|name| *name == short).or_else(by_number).or(real_time);
     if found.is_none() {
-        let what = if short.starts_with("RTM") {
-            format!("real-time signals ({text}) are not supported yet")
+        let what = if is_real_time(short) {
+            format!("only a container can be stopped by a real-time signal ({text})")
         } else {
             format!("there is no signal {}", quoted(text))
         };
         value.error(log, what, SIGNAL);
     }
     found.map(|name| format!("SIG{name}"))
+}
+
+/// True for the real-time signals that Docker knows, such as the `RTMIN+3` that stops systemd.
+fn is_real_time(name: &str) -> bool {
+    let has_offset = |prefix: &str, most: u8| (1..=most).any(|offset| name == format!("{prefix}{offset}"));
+    matches!(name, "RTMIN" | "RTMAX") || has_offset("RTMIN+", 15) || has_offset("RTMAX-", 14)
 }

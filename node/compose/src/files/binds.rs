@@ -6,7 +6,6 @@ use alloc::string::String;
 
 use dunlin_core::storage::{PathUse, normalize};
 
-use super::merge::text;
 use super::rebase;
 use crate::tree::{Kind, Node};
 
@@ -34,18 +33,18 @@ fn short(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, Pat
 }
 
 fn long(item: &mut Node, whole: &dyn Fn(&str) -> String) -> Option<(String, PathUse)> {
-    item.get("type").filter(|kind| text(kind) == "bind")?;
+    item.get("type").filter(|kind| kind.text() == "bind")?;
     let is_set = |section: &str, key: &str| {
         item.get(section)
             .and_then(|section| section.get(key))
-            .is_some_and(|flag| text(flag).eq_ignore_ascii_case("true"))
+            .is_some_and(|flag| flag.text().eq_ignore_ascii_case("true"))
     };
     let usage = PathUse {
-        is_beside: !text(item.get("source")?).starts_with(['/', '~']),
+        is_beside: !item.get("source")?.text().starts_with(['/', '~']),
         may_create: is_set("bind", "create_host_path"),
         is_shared: is_set("x-dunlin", "shared"),
     };
     let source = item.entries_mut().iter_mut().find(|entry| entry.key == "source")?;
     rebase(&mut source.value, whole);
-    Some((text(&source.value).into(), usage))
+    Some((source.value.text().into(), usage))
 }

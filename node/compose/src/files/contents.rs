@@ -8,7 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::mem;
 
-use super::{Files, merge};
+use super::{Files, Format, Unreadable, merge};
 use crate::interpolate::Variables;
 use crate::problem::Log;
 use crate::schema::{
@@ -19,8 +19,7 @@ use crate::tree::{Cost, Entry, Kind, Node, Scalar, TOO_MUCH};
 use crate::value::{Value, quoted};
 
 pub(super) const FORM: &str = "write 'NAME:' lines, each with the 'file' below it that has the text";
-const NO_LABELS: &str = "it is a part of the services that take it, and has no labels of its own";
-const TEXT: &str = "name a text that can be read here; what is none belongs into the image, or into a volume";
+const TEXT: &str = "name a readable text in UTF-8; put binary files into the image or a volume";
 
 /// One of `configs` at the top level.
 const CONFIG: Table = Table {
@@ -31,7 +30,7 @@ const CONFIG: Table = Table {
         ("environment", Used),
         ("external", Used),
         ("file", Used),
-        ("labels", Refused(NO_LABELS, "remove it")),
+        ("labels", Used),
         ("name", Used),
         ("template_driver", Refused("templates are not filled in", "write what they would come to")),
     ],
@@ -46,7 +45,7 @@ const SECRET: Table = Table {
         ("environment", Used),
         ("external", Used),
         ("file", Used),
-        ("labels", Refused(NO_LABELS, "remove it")),
+        ("labels", Used),
         ("name", Used),
         ("template_driver", Refused("templates are not filled in", "write what they would come to")),
     ],
@@ -109,7 +108,7 @@ impl Files<'_> {
     fn said(&mut self, key: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
         // One without a name is refused by whoever reads the service.
         let name = if let Kind::Map(_) = at.node.kind { at.node.get("source") } else { Some(at.node) };
-        let name = name.map(merge::text).filter(|name| !name.is_empty())?;
+        let name = name.map(Node::text).filter(|name| !name.is_empty())?;
         let Some(declared) = self.declared.get(key).and_then(|known| known.get(name)) else {
             let what = format!("the file declares no {} {}", key.trim_end_matches('s'), quoted(name));
             at.error(log, what, format!("declare it under '{key}' at the top level"));
@@ -118,7 +117,7 @@ impl Files<'_> {
         // What is wrong with it has been said.
         let origin = declared.value.entries().first()?;
         let (mark, path) = (origin.value.mark, format!("{key}.{name}.{}", origin.key));
-        let text = merge::text(&origin.value);
+        let text = origin.value.text();
         match origin.key.as_str() {
             "content" => {
                 self.held.charge(Cost::of_value(text)).map_err(|what| at.error(log, what, TOO_MUCH)).ok()?;
@@ -126,8 +125,9 @@ impl Files<'_> {
             }
             "file" => {
                 let file = text.to_string();
-                let found = self.ask(&file).and_then(|text| text.ok_or_else(|| "there is no such file".to_string()));
-                let text = found.map_err(|why| log.error(mark, &path, format!("{file}: {why}"), TEXT)).ok()?;
+                let found = self.ask(&file, Format::Plain).and_then(|text| text.ok_or_else(Unreadable::missing));
+                let refuse = |why: Unreadable| log.error(mark, &path, format!("{file}: {}", why.what), TEXT);
+                let text = found.map_err(refuse).ok()?;
                 self.charge(Cost::of_value(&text), at, log)?;
                 Some(text.to_string())
             }

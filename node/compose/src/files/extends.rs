@@ -22,6 +22,8 @@ const MAX_LINKS: usize = 32;
 struct Links<'a, 'r> {
     files: &'a mut Files<'r>,
     scope: &'a Scope<'a>,
+    /// The file whose services are resolved, and the services that it includes.
+    included: (&'a str, &'a [Entry]),
     /// Files whose services others extend, by path.
     known: BTreeMap<String, Rc<Layer>>,
     /// The services that extend each other down to the one that is looked at, each with its file.
@@ -30,8 +32,15 @@ struct Links<'a, 'r> {
 
 impl Files<'_> {
     /// The services of a file, each with what it extends below it.
-    pub(super) fn extended(&mut self, layer: &Layer, scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Entry> {
-        let mut links = Links { files: self, scope, known: BTreeMap::new(), chain: Vec::new() };
+    pub(super) fn extended(
+        &mut self,
+        layer: &Layer,
+        included: &[Entry],
+        scope: &Scope<'_>,
+        log: &mut Log<'_>,
+    ) -> Vec<Entry> {
+        let included = (layer.path.as_str(), included);
+        let mut links = Links { files: self, scope, included, known: BTreeMap::new(), chain: Vec::new() };
         let whole = |service: &Entry| {
             // One that lacks what it extends keeps the key: what else is missing follows from that.
             let value = links.whole(layer, service, log).unwrap_or_else(|| service.value.clone());
@@ -66,7 +75,11 @@ impl Links<'_, '_> {
         self.chain.push(link);
         let base = self.base(layer, &at, log);
         self.chain.pop();
-        Some(merge::service(base?, own))
+        let mut base = base?;
+        if let Some(resets) = layer.resets.below("services").and_then(|resets| resets.below(&service.key)) {
+            resets.apply(&mut base);
+        }
+        Some(merge::service(base, own))
     }
 
     /// What `extends` names, with what that one extends.
@@ -84,9 +97,10 @@ impl Links<'_, '_> {
         };
         let layer = other.as_deref().unwrap_or(layer);
         let services = layer.root.get("services").map_or(&[][..], Node::entries);
-        let Some(base) = services.iter().find(|service| service.key == name) else {
+        let included = if self.included.0 == layer.path { self.included.1 } else { &[] };
+        let Some(base) = services.iter().chain(included).find(|service| service.key == name) else {
             let what = format!("there is no service {} in {}", quoted(name), layer.path);
-            named.error(log, what, "name one that stands in that file itself, not in what it includes");
+            named.error(log, what, "name a service that this file defines");
             return None;
         };
         self.files.charge(cost(&base.value), at, log)?;
@@ -99,7 +113,8 @@ impl Links<'_, '_> {
         if let Some(known) = self.known.get(&path) {
             return Some(Rc::clone(known));
         }
-        let layer = Rc::new(self.files.open(&path, folder(&path), self.scope, at, log)?);
+        let documents = self.files.open(&path, folder(&path), self.scope, at, log)?;
+        let layer = Rc::new(documents.into_iter().reduce(Layer::merge)?);
         self.known.insert(path, Rc::clone(&layer));
         Some(layer)
     }

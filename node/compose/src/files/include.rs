@@ -4,11 +4,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{Files, Layer, Part, Scope, folder, items, join, merge, path_of};
+use super::{Files, Format, Layer, Scope, folder, items, join, merge, path_of};
 use crate::dotenv::{self, Found};
 use crate::problem::Log;
 use crate::schema::{self, Fields, Table, Verdict::Used};
-use crate::tree::{Cost, Kind};
+use crate::tree::{Cost, Entry, Kind};
 use crate::value::{Value, quoted};
 
 /// One of `include`, in its long form.
@@ -22,19 +22,21 @@ const FORM: &str = "write the path of a Compose file, or 'path', 'project_direct
 const MAX_CHAIN: usize = 16;
 
 impl Files<'_> {
-    /// Adds the services of all that a file includes.
-    pub(super) fn include(&mut self, layer: &Layer, scope: &Scope<'_>, parts: &mut Vec<Part>, log: &mut Log<'_>) {
-        let Some(include) = layer.root.get("include") else { return };
+    /// The services of all that a file includes.
+    pub(super) fn include(&mut self, layer: &Layer, scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Entry> {
+        let mut services = Vec::new();
+        let Some(include) = layer.root.get("include") else { return services };
         let at = Value::new("include".to_string(), include);
         for item in at.list(log, "write '- PATH' items").unwrap_or_default() {
-            for part in self.included(layer, scope, &item, log).unwrap_or_default() {
-                add(part, parts, &item, log);
+            for service in self.included(layer, scope, &item, log).unwrap_or_default() {
+                add(service, &mut services, &item, log);
             }
         }
+        services
     }
 
     /// The services of one item; none if they cannot be had, and the log says why.
-    fn included(&mut self, from: &Layer, scope: &Scope<'_>, at: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<Part>> {
+    fn included(&mut self, from: &Layer, scope: &Scope<'_>, at: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<Entry>> {
         let fields = if let Kind::Map(_) = at.node.kind { Some(Fields::read(&INCLUDE, at, log)?) } else { None };
         let get = |key: &str| fields.as_ref().and_then(|fields| fields.get(key));
         let named = if fields.is_some() { get("path") } else { Some(at) };
@@ -66,10 +68,9 @@ impl Files<'_> {
         let inner = Scope { variables: &variables, chain };
         let mut layers = Vec::new();
         for (path, item) in &paths {
-            let layer = self.open(path, &folder, &inner, item, log)?;
-            check(&layer, log);
-            layers.push(layer);
+            layers.extend(self.open(path, &folder, &inner, item, log)?);
         }
+        layers.iter().for_each(|layer| check(layer, log));
         Some(self.application(&layers, &inner, log))
     }
 
@@ -85,7 +86,7 @@ impl Files<'_> {
         if let Some(stated) = stated {
             for item in items(stated) {
                 let path = join(&from.folder, item.text(log, "write the path of a file, or a list of such")?);
-                texts.push((self.text(&path, &item, log)?, path));
+                texts.push((self.text(&path, Format::Plain, &item, log)?, path));
             }
         } else {
             let path = join(folder, ".env");
@@ -101,13 +102,12 @@ impl Files<'_> {
 }
 
 /// Adds a service, unless it is there already by another way.
-fn add(part: Part, parts: &mut Vec<Part>, at: &Value<'_>, log: &mut Log<'_>) {
-    let Part { service, .. } = &part;
-    match parts.iter().find(|known| known.service.key == service.key) {
-        None => parts.push(part),
-        Some(known) if merge::same(&known.service.value, &service.value) => {}
+fn add(service: Entry, services: &mut Vec<Entry>, at: &Value<'_>, log: &mut Log<'_>) {
+    match services.iter().find(|known| known.key == service.key) {
+        None => services.push(service),
+        Some(known) if merge::same(&known.value, &service.value) => {}
         Some(known) => {
-            let (first, second) = (log.place(known.service.mark), log.place(service.mark));
+            let (first, second) = (log.place(known.mark), log.place(service.mark));
             let what = format!("there are two services {}, at {first} and at {second}", quoted(&service.key));
             let remedy = "rename one, or change the included one by a further file in the list of its 'path'";
             at.error(log, what, remedy);

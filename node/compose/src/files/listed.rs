@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::merge::{laid, pair, pairs};
-use super::{Files, Scope, items};
+use super::{Files, Format, Scope, items};
 use crate::dotenv::{self, Found};
 use crate::interpolate::Variables;
 use crate::problem::Log;
@@ -69,7 +69,8 @@ impl Files<'_> {
         };
         let path = named.text(log, FORM)?;
         let is_required = get("required").and_then(|v| v.boolean(log)).unwrap_or(true);
-        let text = if is_required { self.text(path, named, log)? } else { self.text_if_any(path, named, log)? };
+        let text =
+            if is_required { self.text(path, Format::Plain, named, log)? } else { self.text_if_any(path, named, log)? };
         self.charge(Cost::of_text(&text), named, log)?;
         let file = log.file(path);
         let Some(format) = get("format") else {
@@ -86,7 +87,7 @@ impl Files<'_> {
 
 /// What a service itself says of a name, unless it leaves the value open.
 fn stated_value(pairs: &[Entry], name: &str) -> Option<String> {
-    let found = pairs.iter().find(|entry| entry.key == name && !entry.value.is_null())?;
+    let found = pairs.iter().rfind(|entry| entry.key == name && !entry.value.is_null())?;
     let Kind::Scalar(scalar) = &found.value.kind else { return None };
     Some(scalar.text.clone())
 }

@@ -22,6 +22,9 @@ const SOME: [&str; 5] = ["dns", "dns_search", "env_file", "label_file", "tmpfs"]
 
 /// The services of two files.
 pub(super) fn services(base: Vec<Entry>, over: Vec<Entry>) -> Vec<Entry> {
+    if base.is_empty() {
+        return over;
+    }
     maps(base, over, |_, base, over| service(base, over))
 }
 
@@ -50,10 +53,10 @@ fn maps(base: Vec<Entry>, over: Vec<Entry>, merge: fn(&str, Node, Node) -> Node)
 /// The values of one key. Depth is bounded by the trees'.
 fn merge(key: &str, base: Node, over: Node) -> Node {
     // A check that is disabled has no use for the test below it.
-    let is_disabled = key == "healthcheck" && over.get("disable").is_some_and(|v| text(v) == "true");
+    let is_disabled = key == "healthcheck" && over.get("disable").is_some_and(|v| v.text() == "true");
     // What is said to one log driver means nothing to another.
     let is_other = key == "logging"
-        && matches!((base.get("driver"), over.get("driver")), (Some(below), Some(above)) if text(below) != text(above));
+        && matches!((base.get("driver"), over.get("driver")), (Some(below), Some(above)) if below.text() != above.text());
     if WHOLE.contains(&key) || is_disabled || is_other {
         return over;
     }
@@ -124,9 +127,24 @@ fn lists(key: &str, mut base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     base
 }
 
+/// The items of one list. A later item takes the place of the same earlier one.
+pub(super) fn unique(key: &str, items: Vec<Node>) -> Vec<Node> {
+    let (mut kept, mut places): (Vec<Node>, BTreeMap<String, usize>) = (Vec::new(), BTreeMap::new());
+    for item in items {
+        // Ports that the node chooses can differ by their names alone.
+        let is_named = key == "ports" && !item.entries().is_empty() && item.get("published").is_none();
+        let place = identity(key, &item).filter(|_| !is_named).map(|id| *places.entry(id).or_insert(kept.len()));
+        match place.and_then(|at| kept.get_mut(at)) {
+            Some(same) => *same = item,
+            None => kept.push(item),
+        }
+    }
+    kept
+}
+
 /// What two items of a list must share to be the same one; none for what is never the same.
 fn identity(key: &str, item: &Node) -> Option<String> {
-    let of = |key: &str| item.get(key).map_or("", text);
+    let of = |key: &str| item.get(key).map_or("", Node::text);
     let part = |text: Option<&str>| text.unwrap_or_default().to_string();
     let place = |path: &str| path.trim_end_matches('/').to_string();
     match (key, &item.kind) {
@@ -134,7 +152,7 @@ fn identity(key: &str, item: &Node) -> Option<String> {
             let (address, protocol) = scalar.text.split_once('/').unwrap_or((scalar.text.as_str(), "tcp"));
             let mut parts = address.rsplitn(3, ':');
             let (target, published, ip) = (part(parts.next()), part(parts.next()), part(parts.next()));
-            Some(format!("{ip} {published} {target} {protocol}"))
+            Some(format!("{ip} {published} {target} {}", protocol.to_ascii_lowercase()))
         }
         ("ports", Kind::Map(_)) => {
             let protocol = Some(of("protocol")).filter(|protocol| !protocol.is_empty()).unwrap_or("tcp");
@@ -155,14 +173,6 @@ fn identity(key: &str, item: &Node) -> Option<String> {
         }
         (_, Kind::Scalar(scalar)) => Some(scalar.text.clone()),
         (_, Kind::List(_) | Kind::Map(_)) => None,
-    }
-}
-
-/// What a scalar says; nothing for anything else.
-pub(super) fn text(node: &Node) -> &str {
-    match &node.kind {
-        Kind::Scalar(scalar) => &scalar.text,
-        Kind::List(_) | Kind::Map(_) => "",
     }
 }
 

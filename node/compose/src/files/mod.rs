@@ -5,40 +5,42 @@
 //! value keeps the place that it came from. Files are asked for by path, once each. How many there are, what they hold
 //! together and how deep they lead is bounded: whatever they say, reading them ends soon.
 //!
-//! Reading order: `extends`, `merge` (one service over another), `listed` (`env_file` and `label_file`), `include`, `contents`
-//! (`configs` and `secrets`).
+//! Reading order: `texts`, `extends`, `merge` (one service over another), `listed` (`env_file` and `label_file`),
+//! `include`, `contents` (`configs` and `secrets`), `canonical`, `proxy`.
 
 mod binds;
+mod canonical;
 mod contents;
 mod extends;
 mod include;
 mod listed;
 mod merge;
+mod proxy;
+mod texts;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
-use core::iter;
+
+pub use proxy::Proxies;
 
 use self::binds::PathUses;
+use self::texts::{Format, Loaded, Unreadable};
 use crate::interpolate::{self, MAX_EXPANDED, Variables};
-use crate::parse::{Beside, Source};
+use crate::parse::{Beside, Source, normalize_name};
 use crate::problem::Log;
-use crate::tree::{self, Cost, Entry, Held, Kind, MAX_TEXT, Node, TOO_MUCH};
+use crate::resets::Resets;
+use crate::tree::{self, Cost, Document, Entry, Held, Kind, Node, TOO_MUCH};
 use crate::value::{Look, Value, look, quoted};
 
-/// Asks for a file by its path: its text, none if there is none, or why it cannot be read.
-type Reader<'r> = &'r dyn Fn(&str) -> Result<Option<String>, String>;
+/// Asks for a file by its path: its bytes, none if there is none, or why it cannot be read.
+type Reader<'r> = &'r dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
-/// How often files may be named in all, be it the same one: four times for each service of the largest stack.
-const MAX_NAMED: usize = 4_000;
 /// The variable that names the stack, or else is given its name.
 const STACK: &str = "COMPOSE_PROJECT_NAME";
 
-const FILE: &str = "name a file that can be read here; its path is relative to the file that names it";
 const PROFILES: &str = "write a list of names, as in [debug]";
 pub(crate) const SERVICES: &str = "write 'NAME:' lines, each with the keys of a service below it";
 pub(crate) const NETWORKS: &str = "write 'NAME:' lines, each with what is to be said of a network below it";
@@ -51,7 +53,7 @@ const DECLARED: [(&str, &str); 4] =
 struct Files<'r> {
     reader: Reader<'r>,
     /// What has been asked for: each service sees the same text.
-    texts: BTreeMap<String, Result<Option<Rc<str>>, String>>,
+    texts: BTreeMap<(String, Format), Loaded>,
     /// How often one was named.
     named: usize,
     held: Held,
@@ -72,18 +74,21 @@ struct Scope<'a> {
     chain: Vec<String>,
 }
 
-/// A Compose file, its variables replaced.
+/// One document of a Compose file, its variables replaced.
 struct Layer {
     path: String,
     /// What its paths are relative to.
     folder: String,
     root: Node,
+    resets: Resets,
 }
 
-/// A service, and whether it is to run.
-struct Part {
-    service: Entry,
-    is_active: bool,
+impl Layer {
+    /// Merges a later layer into this one.
+    fn merge(mut self, over: Self) -> Self {
+        over.resets.apply(&mut self.root);
+        Self { root: merge::service(self.root, over.root), ..self }
+    }
 }
 
 /// Services that are not to run, each with a profile that would have it run.
@@ -116,34 +121,36 @@ pub(crate) fn read(
     let profiles = profiles.split(',').map(|name| name.trim().to_string()).collect();
     let (texts, held, declared, paths) = Default::default();
     let mut files = Files { reader, texts, named: 0, held, left: MAX_EXPANDED, profiles, declared, paths };
-    let root = tree::read(source.text, 0, &mut files.held, log)?;
-    let over = match beside.over {
-        Some(path) => Some(files.tree(path, &Value::new(String::new(), &root), log)?),
-        None => None,
-    };
-    let mut roots: Vec<Node> = iter::once(root).chain(over).collect();
-    let name = files.name(&mut roots, variables, log);
-    let said = name.as_ref().map(|entry| merge::text(&entry.value).to_string());
+    let mut documents = files.documents(source, beside.over, log)?;
+    let name = files.name(&mut documents, variables, log);
+    let said = name.as_ref().map(|entry| entry.value.text().to_string());
     let names = [variables(STACK), said, beside.stack.map(ToString::to_string)];
     let stack = names.into_iter().flatten().find(|name| !name.is_empty());
     let given = named(stack.clone(), variables);
     let scope = Scope { variables: &given, chain: vec![source.file.to_string()] };
-    let layers = iter::once(source.file).chain(beside.over).zip(roots);
-    let layers = layers.map(|(path, root)| files.layer(path, folder(source.file), root, &scope, log));
+    let folder = beside.folder.unwrap_or_else(|| folder(source.file));
+    let layers = documents.into_iter().map(|(path, document)| files.layer(path, folder, document, &scope, log));
     let layers: Vec<Layer> = layers.collect();
-    let parts = files.application(&layers, &scope, log);
-    let mut root = layers.into_iter().map(|layer| layer.root).reduce(merge::service)?;
+    let services = files.application(&layers, &scope, log);
+    let mut root = layers.into_iter().reduce(Layer::merge)?.root;
     if let Kind::Map(entries) = &mut root.kind {
         entries.extend(name);
     }
     // Without services, or with something else in their place, it stays as it is for whoever reads it.
-    let Some(first) = parts.first().map(|part| part.service.mark) else {
+    let Some(first) = services.first().map(|service| service.mark) else {
         return Some(Whole { root, stack, idle: Idle::new(), paths: files.paths });
     };
-    let idle = parts.iter().filter(|part| !part.is_active).map(|part| profiled(&part.service)).collect();
+    let (mut services, idle): (Vec<Entry>, Vec<Entry>) =
+        services.into_iter().partition(|one| files.is_active(one, log));
+    let idle = idle.iter().map(profiled).collect();
     let mark = root.take("services").map_or(first, |entry| entry.value.mark);
-    let mut services: Vec<Entry> = parts.into_iter().filter(|part| part.is_active).map(|part| part.service).collect();
-    services.iter_mut().for_each(|service| files.fill(service, log));
+    for service in &mut services {
+        canonical::canonicalize(&mut service.value);
+        files.fill(service, log);
+    }
+    if let Some(proxies) = beside.proxies {
+        files.add_proxies(proxies, &mut services, log);
+    }
     if services.is_empty() {
         let remedy = "name a profile with --profile, or in COMPOSE_PROFILES";
         log.broken(mark, "services", "each service has profiles, and none of these is active", remedy);
@@ -168,12 +175,12 @@ fn profiled(service: &Entry) -> (String, String) {
         Kind::List(names) => names.first(),
         Kind::Scalar(_) | Kind::Map(_) => None,
     });
-    (service.key.clone(), first.map_or("", merge::text).to_string())
+    (service.key.clone(), first.map_or("", Node::text).to_string())
 }
 
 impl Files<'_> {
     /// The services of an application: those of its files, each laid over the one before, and those that it includes.
-    fn application(&mut self, layers: &[Layer], scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Part> {
+    fn application(&mut self, layers: &[Layer], scope: &Scope<'_>, log: &mut Log<'_>) -> Vec<Entry> {
         for (key, form) in [("services", SERVICES)].into_iter().chain(DECLARED) {
             for value in layers.iter().filter_map(|layer| layer.root.get(key)) {
                 Value::new(key.to_string(), value).map(log, form);
@@ -182,33 +189,39 @@ impl Files<'_> {
         for (key, _) in DECLARED {
             self.declare(key, layers, scope, log);
         }
-        let services = layers.iter().map(|layer| self.extended(layer, scope, log)).reduce(merge::services);
-        let mut parts = Vec::new();
-        for mut service in services.unwrap_or_default() {
-            let is_active = self.is_active(&service, log);
-            // Files of what does not run need not be there.
-            if is_active {
-                self.listed(&mut service, scope, log);
-            }
-            parts.push(Part { service, is_active });
-        }
+        let mut services = Vec::new();
         for layer in layers {
-            self.include(layer, scope, &mut parts, log);
+            let included = self.include(layer, scope, log);
+            let own = self.extended(layer, &included, scope, log);
+            services = merge::services(services, included);
+            layer.resets.apply_to_section("services", &mut services);
+            services = merge::services(services, own);
         }
-        parts
+        for service in &mut services {
+            // Files of what does not run need not be there.
+            if self.is_active(service, log) {
+                self.listed(service, scope, log);
+            }
+        }
+        services
     }
 
     /// Adds what an application declares under a key to what the others do.
     fn declare(&mut self, key: &'static str, layers: &[Layer], scope: &Scope<'_>, log: &mut Log<'_>) {
-        let all = layers.iter().filter_map(|layer| layer.root.get(key)).map(|declared| declared.entries().to_vec());
-        for mut entry in all.reduce(merge::services).unwrap_or_default() {
+        let mut all = Vec::new();
+        for layer in layers {
+            layer.resets.apply_to_section(key, &mut all);
+            all = merge::services(all, layer.root.get(key).map_or(&[][..], Node::entries).to_vec());
+        }
+        for mut entry in all {
             if matches!(key, "configs" | "secrets") {
                 contents::settle(key, &mut entry, scope.variables, log);
             }
             let known = self.declared.entry(key).or_default();
             match known.get(&entry.key) {
                 None => drop(known.insert(entry.key.clone(), entry)),
-                Some(other) if merge::same(&other.value, &entry.value) => {}
+                // Networks have no effect, so two declarations of one cannot conflict.
+                Some(other) if key == "networks" || merge::same(&other.value, &entry.value) => {}
                 Some(other) => {
                     let (path, one) = (format!("{key}.{}", entry.key), key.trim_end_matches('s'));
                     let what = format!("there is another {one} {} at {}", quoted(&entry.key), log.place(other.mark));
@@ -234,7 +247,23 @@ impl Files<'_> {
         names.is_empty() || self.profiles.iter().any(|active| active == "*" || names.contains(&active.as_str()))
     }
 
-    /// A further Compose file, which is named at a place.
+    /// The documents of the main file and of the files that are merged into it, each with its path.
+    fn documents<'a>(
+        &mut self,
+        source: Source<'a>,
+        over: &'a [String],
+        log: &mut Log<'_>,
+    ) -> Option<Vec<(&'a str, Document)>> {
+        let own = tree::read(source.text, 0, &mut self.held, log)?;
+        let mut all: Vec<(&str, Document)> = own.into_iter().map(|document| (source.file, document)).collect();
+        for path in over {
+            let documents = self.tree(path, &Value::new(String::new(), &all.first()?.1.root), log)?;
+            all.extend(documents.into_iter().map(|document| (path.as_str(), document)));
+        }
+        Some(all)
+    }
+
+    /// The layers of a further Compose file, which is named at a place.
     fn open(
         &mut self,
         path: &str,
@@ -242,29 +271,42 @@ impl Files<'_> {
         scope: &Scope<'_>,
         at: &Value<'_>,
         log: &mut Log<'_>,
-    ) -> Option<Layer> {
-        let root = self.tree(path, at, log)?;
-        Some(self.layer(path, folder, root, scope, log))
+    ) -> Option<Vec<Layer>> {
+        let documents = self.tree(path, at, log)?;
+        Some(documents.into_iter().map(|document| self.layer(path, folder, document, scope, log)).collect())
     }
 
-    /// The same, its variables not yet replaced.
-    fn tree(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Node> {
-        let text = self.text(path, at, log)?;
+    /// The documents of a further Compose file, their variables not yet replaced.
+    fn tree(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<Document>> {
+        let text = self.text(path, Format::Compose, at, log)?;
         let file = log.file(path);
         tree::read(&text, file, &mut self.held, log)
     }
 
     /// Takes `name` out of files that are laid over each other: the last one counts. Its variables are replaced before
     /// all others, since those may refer to it.
-    fn name(&mut self, roots: &mut [Node], variables: Variables<'_>, log: &mut Log<'_>) -> Option<Entry> {
-        let names = roots.iter_mut().filter_map(|root| root.take("name")).filter(|entry| !entry.value.is_null());
-        let mut name = names.reduce(|_, last| last)?;
+    fn name(
+        &mut self,
+        documents: &mut [(&str, Document)],
+        variables: Variables<'_>,
+        log: &mut Log<'_>,
+    ) -> Option<Entry> {
+        let names = documents.iter_mut().filter_map(|(_, document)| document.root.take("name"));
+        let mut name = names.filter(|entry| !entry.value.is_null()).reduce(|_, last| last)?;
         interpolate::tree(&mut name.value, "name", variables, &mut self.left, log);
+        if let Kind::Scalar(scalar) = &mut name.value.kind {
+            scalar.text = normalize_name(&scalar.text);
+            // Compose falls back to the folder's name.
+            if scalar.text.is_empty() {
+                return None;
+            }
+        }
         Some(name)
     }
 
     /// Replaces the variables of a file, and makes the paths that its services name what they are from here.
-    fn layer(&mut self, path: &str, folder: &str, mut root: Node, scope: &Scope<'_>, log: &mut Log<'_>) -> Layer {
+    fn layer(&mut self, path: &str, folder: &str, document: Document, scope: &Scope<'_>, log: &mut Log<'_>) -> Layer {
+        let Document { mut root, resets } = document;
         let is_read = |entry: &&mut Entry| {
             let is_declared = DECLARED.iter().any(|(key, _)| entry.key == *key);
             is_declared || matches!(entry.key.as_str(), "include" | "name" | "services" | "x-dunlin")
@@ -300,41 +342,12 @@ impl Files<'_> {
                 }
             }
         }
-        Layer { path: path.to_string(), folder: folder.to_string(), root }
+        Layer { path: path.to_string(), folder: folder.to_string(), root, resets }
     }
 
     /// Makes room for what is said at a place; none if there is none left, and the log says so.
     fn charge(&mut self, cost: Cost, at: &Value<'_>, log: &mut Log<'_>) -> Option<()> {
         self.held.charge(cost).map_err(|what| at.error(log, what, TOO_MUCH)).ok()
-    }
-
-    fn ask(&mut self, path: &str) -> Result<Option<Rc<str>>, String> {
-        self.named += 1;
-        if self.named > MAX_NAMED {
-            return Err(format!("files are named more than {MAX_NAMED} times"));
-        }
-        if let Some(known) = self.texts.get(path) {
-            return known.clone();
-        }
-        let text: Result<Option<Rc<str>>, String> = match (self.reader)(path) {
-            Ok(Some(text)) if text.len() > MAX_TEXT => {
-                Err(format!("the file has {} bytes, more than the {MAX_TEXT} that are read", text.len()))
-            }
-            read => read.map(|text| text.map(Rc::from)),
-        };
-        self.texts.insert(path.to_string(), text.clone());
-        text
-    }
-
-    /// What a file says that is named at a place. It has to be there.
-    fn text(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Rc<str>> {
-        let found = self.ask(path).and_then(|text| text.ok_or_else(|| "there is no such file".to_string()));
-        found.map_err(|why| at.error(log, format!("{path}: {why}"), FILE)).ok()
-    }
-
-    /// What a file says that need not be there.
-    fn text_if_any(&mut self, path: &str, at: &Value<'_>, log: &mut Log<'_>) -> Option<Rc<str>> {
-        self.ask(path).map_err(|why| at.error(log, format!("{path}: {why}"), FILE)).ok().flatten()
     }
 }
 
@@ -371,8 +384,8 @@ fn rebase(node: &mut Node, from_here: &dyn Fn(&str) -> String) {
 
 /// Replaces the host's path for which a volume of the top level stands, if it does.
 fn bound(volume: &mut Node, whole: &dyn Fn(&str) -> String) {
-    let is_local = volume.get("driver").is_none_or(|driver| merge::text(driver) == "local");
-    let options = volume.get("driver_opts").and_then(|options| options.get("o")).map_or("", merge::text);
+    let is_local = volume.get("driver").is_none_or(|driver| driver.text() == "local");
+    let options = volume.get("driver_opts").and_then(|options| options.get("o")).map_or("", Node::text);
     if !is_local || !options.split(',').any(|option| matches!(option, "bind" | "rbind")) {
         return;
     }

@@ -55,7 +55,6 @@ fn what_cannot_be_had_is_refused_without_its_text() {
             "secrets: {a: {file: db.txt, environment: TAG}}",
             "x/f:5:29: secrets.a.environment: 'file' says it already",
         ),
-        ("secrets: [a, a]", of_tag, "x/f:4:18: services.s.secrets[1]: another one is at /run/secrets/a already"),
         ("secrets: [{target: b}]", of_tag, "x/f:4:15: services.s.secrets[0]: 'source' is missing"),
         ("secrets: [{source: a, target: /b/}]", of_tag, "x/f:4:15: services.s.secrets[0]: \"/b/\" is no place"),
         (

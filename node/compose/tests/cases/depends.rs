@@ -89,10 +89,7 @@ fn who_is_linked_goes_first_by_its_own_name() {
     };
     let both = first(&[("cache", Until::Started), ("db", Until::Healthy)]);
     assert_eq!(after(&good(&of("db, 'cache:cache', cache")), "s"), both);
-    check_text(
-        &of("'db:mysql'"),
-        &["2:25: services.s.links[0]: the service would not find \"db\" by the name \"mysql\""],
-    );
+    assert_eq!(after(&good(&of("'cache:other'")), "s"), both);
     check_text(&of("gone"), &["2:25: services.s.links[0]: there is no service \"gone\""]);
 }
 
@@ -130,23 +127,11 @@ fn what_is_to_be_complete_is_a_job() {
     let ends = "deploy: {mode: replicated, restart_policy: {condition: none}}";
     assert_eq!(mode(ends), Mode::Job(Job { backoff_limit: 0, ..Job::default() }), "that is Compose's default");
     assert_eq!(mode("restart: on-failure:3"), Mode::Job(Job { backoff_limit: 3, ..Job::default() }));
-    let warned = |keys: &str| good(&ended(keys)).warnings.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let told = warned("");
-    let place = "f:2:47: services.web.depends_on.s.condition: that service runs as a job";
-    assert!(told.len() == 1 && told[0].starts_with(place), "{told:?}");
-    assert!(warned("deploy: {mode: replicated-job}").is_empty());
-    for (keys, problem) in [
-        (
-            "restart: unless-stopped",
-            "5:14: services.s.restart: it would never be complete, for which somebody waits at 2:47",
-        ),
-        (
-            "deploy: {restart_policy: {condition: any}}",
-            "5:42: services.s.deploy.restart_policy.condition: it would never be complete",
-        ),
-        ("deploy: {update_config: {parallelism: 2}}", "5:29: services.s.deploy.update_config: a job has no rollouts"),
-    ] {
-        check_text(&ended(keys), &[problem]);
+    assert_eq!(good(&ended("")).warnings, []);
+    for keys in ["restart: unless-stopped", "deploy: {restart_policy: {condition: any}}"] {
+        let project = good(&ended(keys));
+        assert_eq!(of(&project, "s").spec.restart.condition, RestartCondition::OnFailure, "{keys}");
+        assert_eq!(project.warnings.len(), 1, "{keys}");
     }
 }
 

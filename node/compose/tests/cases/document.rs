@@ -4,29 +4,18 @@ use super::*;
 
 #[test]
 fn every_refused_key_is_refused_by_name_and_place() {
-    let service = "blkio_config build cgroup cgroup_parent cpu_count cpu_percent \
-        cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec develop \
-        device_cgroup_rules dns dns_opt dns_search domainname external_links isolation \
+    let service = "blkio_config cgroup cgroup_parent cpu_count cpu_percent \
+        cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec \
+        device_cgroup_rules dns dns_opt dns_search domainname isolation \
         mac_address mem_swappiness memswap_limit models \
         oom_kill_disable post_start pre_stop provider \
         pull_refresh_after runtime storage_opt use_api_socket userns_mode uts volumes_from";
-    let below: &[(&str, &str)] = &[("networks.default", "interface_name link_local_ips mac_address")];
     for key in service.split_whitespace() {
         let text = wrap(&format!("image: i\n{key}: [a]"));
         let problems = read(&text).expect_err(key);
         let [problem] = problems.as_slice() else { panic!("{key}: {problems:?}") };
         assert_eq!((problem.line, problem.column, problem.key.as_str()), (4, 5, format!("services.s.{key}").as_str()));
         assert!(!problem.what.contains("has no key"), "{key} is a key of Compose: {problem}");
-    }
-    for (path, keys) in below {
-        for key in keys.split_whitespace() {
-            let depth = path.split('.').count();
-            let outer: String = path.split('.').enumerate().map(|(i, p)| format!("{}{p}:\n", "  ".repeat(i))).collect();
-            let body = format!("image: i\n{outer}{}{key}: 1", "  ".repeat(depth));
-            let found = problems(&wrap(&body));
-            let place = format!("{}:{}: services.s.{path}.{key}: ", 4 + depth, 5 + 2 * depth);
-            assert!(found.starts_with(&place) && !found.contains("has no key"), "{place} {found}");
-        }
     }
     let found = problems("services: {s: {image: i}}\nmodels: {a: }\n");
     assert!(found.starts_with("2:1: models: ") && !found.contains("has no key"), "{found}");
@@ -57,25 +46,20 @@ fn the_document() {
     check_text("name: x\n", &["1:1: services: the file has no services"]);
     check_text("services: {}\n", &["1:11: services: the file has no services"]);
     check_text("services: [a]\n", &["1:11: services: expected a mapping, found a list"]);
-    check_text("services: {s: {image: i}}\n---\nservices: {}\n", &["2:1: (document): a second YAML document"]);
     check_text("a: b: c\n", &["1:5: (document): this is not valid YAML"]);
     check_text("services:\n  s:\n    image: \"i\n", &["3:12: services.s.image: this is not valid YAML"]);
     check_text("services:\n  s:\n\timage: i\n", &["3:2: services.s: this is not valid YAML"]);
     check_text("services: *gone\n", &["1:11: services: this is not valid YAML"]);
     check_text("? [a]\n: b\n", &["1:3: (document): a key must be a text"]);
-    check_text("services:\n  s: !reset\n    image: i\n", &["3:5: services.s: the YAML tag !reset is not supported"]);
     check_text(
         "services:\n  s:\n    image: a\n    image: b\n",
         &["4:5: services.s.image: the key 'image' is given twice, first at 3:5"],
     );
     let of = |name: &str| format!("services:\n  {name}: {{image: i}}\n");
-    check_text(&of("a.b"), &["2:3: services.a.b: \"a.b\" cannot be a name in DNS"]);
-    check_text(&of("node"), &["2:3: services.node: \"node\" is reserved"]);
-    check_text(&of("17"), &["2:3: services.17: \"17\" is reserved"]);
+    check_text(&of("a..b"), &["2:3: services.a..b: \"a..b\" cannot be a name in DNS"]);
     check_text(&of("-a"), &["2:3: services.-a: \"-a\" is no name: "]);
     check_text("services:\n  a: {image: i}\n  A: {image: i}\n", &["3:3: services.A: two services differ only in case"]);
-    check_text("name: a b\nservices: {s: {image: i}}\n", &["1:7: name: \"a b\" is no name"]);
-    check_text("name: Shop\nservices: {S: {image: i}}\n", &["1:7: name: \"Shop\" has capitals"]);
+    check_text("name: Node\nservices: {s: {image: i}}\n", &["1:7: name: \"node\" is reserved"]);
     assert_eq!(good("name: ${NAME:-shop}\nservices: {s: {image: i}}\n").name.expect("a name").as_str(), "shop");
 }
 
@@ -144,8 +128,7 @@ fn interpolation_has_a_place() {
     assert_eq!(image.image, "nginx:1.29");
     let project = good(&wrap("command: [sh, -c, 'a $(b) $1 $$2 ^$N$']"));
     assert_eq!(argv(project.services.values().next().expect("one")), ["sh", "-c", "a $(b) $1 $2 ^3$"]);
-    let [warning] = project.warnings.as_slice() else { panic!("{:?}", project.warnings) };
-    assert!(warning.what.starts_with("'$' is not followed by a variable's name in \"$(b) $1"), "{warning}");
+    assert_eq!(project.warnings, []);
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn the_stacks_name_is_a_variable_wherever_it_comes_from() {
         let web = "services: {web: {image: i, environment: [COMPOSE_PROJECT_NAME]}}";
         let source = Source { file: "f", text: &format!("{name}\ninclude: [db]\n{web}") };
         let given = |key: &str| given.filter(|_| key == "COMPOSE_PROJECT_NAME").map(String::from);
-        let beside = Beside { stack: folder, over: None };
+        let beside = Beside { stack: folder, ..Beside::default() };
         let project = parse_with(source, beside, &given, &|path| Ok((path == "db").then(|| db.to_string())));
         let services = project.expect("both are good").services.into_values().collect::<Vec<_>>();
         let [db, web] = <[Service; 2]>::try_from(services).expect("two services");
@@ -57,7 +57,7 @@ fn a_file_can_be_laid_over_the_whole() {
     let over = "name: above\nx-dunlin: {waves: {first: 5}}\nvolumes: {a: {name: b}}\nservices:\n  \
                 web: {environment: {B: 2}}\n  db: {image: db}\n";
     let read = |over: &str| {
-        let (source, beside) = (Source { file: "x/f", text }, Beside { stack: None, over: Some("x/over") });
+        let (source, beside) = (Source { file: "x/f", text }, Beside { over: &["x/over".into()], ..Beside::default() });
         parse_with(source, beside, &variables, &|path| Ok((path == "x/over").then(|| over.to_string())))
     };
     let project = read(over).expect("both are good");
@@ -286,9 +286,16 @@ fn what_cannot_be_included() {
     let of = |include: &str| format!("include: [{include}]\nservices:\n  web: {{image: i}}\n");
     let web = "services: {web: {image: j}}";
     let more = "models: {m: }\nx-dunlin: {}\nservices: {db: {image: 5}}";
-    let files = [("web", web), ("more", more), ("again", "include: [f]"), ("none", "include: [gone]"), ("empty", "")];
+    let files = [
+        ("web", web),
+        ("other", "services: {web: {image: k}}"),
+        ("more", more),
+        ("again", "include: [f]"),
+        ("none", "include: [gone]"),
+        ("empty", ""),
+    ];
     let cases: &[(&str, &[&str])] = &[
-        ("web", &["f:1:11: include[0]: there are two services \"web\", at f:3:3 and at web:1:12"]),
+        ("web, other", &["f:1:16: include[1]: there are two services \"web\", at web:1:12 and at other:1:12"]),
         ("gone", &["f:1:11: include[0]: gone: there is no such file"]),
         ("https://x/y.yaml", &["f:1:11: include[0]: remote files are not supported"]),
         ("{path: 'git@x:y.git'}", &["f:1:18: include[0].path: remote files are not supported"]),
@@ -305,8 +312,6 @@ fn what_cannot_be_included() {
     }
     refused(&[("f", "include: gone")], &["f:1:10: include: expected a list"]);
     refused(&[("f", "include: [gone]")], &["f:1:11: include[0]: gone: there is no such file"]);
-    let (of_db, db) = ("include: [db]\nservices: {web: {extends: db}}", "services: {db: {image: i}}");
-    refused(&[("f", of_db), ("db", db)], &["f:2:27: services.web.extends: there is no service \"db\" in f"]);
 }
 
 #[test]

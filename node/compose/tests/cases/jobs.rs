@@ -27,23 +27,10 @@ fn jobs() {
     let restart = image("deploy: {mode: replicated-job, restart_policy: {max_attempts: 3}}").spec.restart;
     assert_eq!((restart.condition, restart.max_attempts), (RestartCondition::OnFailure, None));
     check(&[
-        (
-            "deploy: {mode: global-job, replicas: 2}",
-            &["4:42: services.s.deploy.replicas: a global-job service runs once"],
-        ),
         ("x-dunlin: {job: {parallelism: 2}}", &["4:21: services.s.x-dunlin.job: 'job' means nothing"]),
         (
             "deploy: {mode: global-job}\nx-dunlin: {job: {parallelism: 2}}",
             &["5:35: services.s.x-dunlin.job.parallelism: the slots of a global job"],
-        ),
-        (
-            "deploy: {mode: replicated-job, restart_policy: {condition: any}}",
-            &["4:64: services.s.deploy.restart_policy.condition: a job is not run again"],
-        ),
-        ("restart: always\ndeploy: {mode: replicated-job}", &["4:14: services.s.restart: a job is not run again"]),
-        (
-            "deploy: {mode: replicated-job, update_config: {parallelism: 2}}",
-            &["4:51: services.s.deploy.update_config: a job has no rollouts"],
         ),
         (
             "deploy: {mode: replicated-job, restart_policy: {max_attempts: 3}}\nx-dunlin: {job: {backoff_limit: 2}}",
@@ -110,10 +97,6 @@ fn schedules() {
         (
             "deploy: {mode: replicated}\nx-dunlin: {schedule: '@daily'}",
             &["4:20: services.s.deploy.mode: what is scheduled ends, and \"replicated\" does not"],
-        ),
-        (
-            "restart: always\nx-dunlin: {schedule: '@daily'}",
-            &["4:14: services.s.restart: a job is not run again once it has finished"],
         ),
         (
             "x-dunlin: {schedule: {cron: '@daily', suspend: true}}",

@@ -2,15 +2,18 @@
 
 mod containers;
 mod contents;
+mod corpus;
 mod depends;
 mod document;
 mod files;
 mod jobs;
+mod lenient;
 mod networks;
 mod never;
 mod older;
 mod placing;
 mod ports;
+mod projects;
 mod rollouts;
 mod running;
 mod volumes;
@@ -139,8 +142,7 @@ fn a_whole_file() {
     assert_eq!(by_name["worker"].spec.limits, Resources { cpu_milli: 1_500, memory_bytes: 512 << 20 });
     assert_eq!(by_name["agent"].mode, Mode::Global);
     assert_eq!(by_name["cache"].spec.environment["LOG"], "debug", "merged from the anchor");
-    let warned: Vec<u32> = project.warnings.iter().map(|w| w.line).collect();
-    assert_eq!(warned, [1], "{:?}", project.warnings);
+    assert_eq!(project.warnings, []);
 }
 
 #[test]

@@ -61,10 +61,6 @@ fn more_replicas_than_the_named_nodes_can_have() {
             &pinned(2, "node.id == a", "x-dunlin: {affinity: [{service: s, anti: true}]}"),
             &["8:27: services.s.x-dunlin.affinity[0]: 2 replicas on one node that its constraints name"],
         ),
-        (
-            "deploy: {placement: {max_replicas_per_node: 0}}",
-            &["4:49: services.s.deploy.placement.max_replicas_per_node: 0 replicas on a node are none anywhere"],
-        ),
     ]);
     image(&pinned(4, "node.id in a, b", "    max_replicas_per_node: 2"));
     image(&pinned(9, "node.labels.disk == ssd", "ports: ['80:80']"));

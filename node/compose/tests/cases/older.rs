@@ -15,7 +15,6 @@ fn older_keys_mean_what_deploy_says() {
             "scale: 2\ndeploy: {replicas: 3}",
             &["4:12: services.s.scale: services.s.deploy.replicas says otherwise, at 5:24"],
         ),
-        ("scale: 2\ndeploy: {mode: global}", &["4:12: services.s.scale: a global service runs once"]),
         ("mem_limit: 1m", &["4:16: services.s.mem_limit: no container can have so little memory"]),
         ("mem_limit: 1g\nmem_reservation: 2g", &["5:22: services.s.mem_reservation: more is reserved than the limit"]),
     ]);
@@ -28,39 +27,19 @@ fn a_platform_is_a_constraint() {
         let constraints: Vec<String> = spec.constraints.iter().map(ToString::to_string).collect();
         assert_eq!(constraints, ["node.platform.arch==arm64"], "{platform}");
     }
-    check(&[
-        ("platform: wasi/wasm", &["4:15: services.s.platform: nodes are not known by the platform \"wasi/wasm\""]),
-        ("platform: linux/arm/v7", &["4:15: services.s.platform: nodes are not known by the platform"]),
-        (
-            "platform: linux/arm64\ndeploy: {placement: {constraints: [node.platform.arch == amd64]}}",
-            &["4:15: services.s.platform: no node can meet these constraints together"],
-        ),
-    ]);
+    check(&[(
+        "platform: linux/arm64\ndeploy: {placement: {constraints: [node.platform.arch == amd64]}}",
+        &["4:15: services.s.platform: no node can meet these constraints together"],
+    )]);
 }
 
 #[test]
-fn names_of_containers_lead_nowhere() {
-    let warned = |name: &str| {
-        let warnings = good(&wrap(&format!("image: i\ncontainer_name: {name}"))).warnings;
-        warnings.into_iter().map(|warning| warning.what).collect::<Vec<_>>()
-    };
-    assert_eq!(warned("S"), [""; 0]);
-    assert_eq!(warned("my-db"), ["others reach this service as 's', and not as \"my-db\""]);
-    assert_eq!(image("container_name: my-db"), image(""));
+fn unknown_endpoint_mode_is_refused() {
     assert_eq!(image("deploy: {endpoint_mode: dnsrr}"), image(""), "names answer so anyway");
-    check(&[("deploy: {endpoint_mode: vip}", &["4:29: services.s.deploy.endpoint_mode: \"vip\" is not supported"])]);
+    check(&[("deploy: {endpoint_mode: x}", &["4:29: services.s.deploy.endpoint_mode: \"x\" is no endpoint mode"])]);
 }
 
 #[test]
-fn what_is_exposed_has_to_be_published() {
-    let ports = "ports: ['80:80', '53:53/udp', 3000-3001]";
-    assert_eq!(image(&format!("expose: [80, '53/udp', 3000-3001]\n{ports}")), image(ports));
-    check(&[
-        ("expose: [3306]", &["4:14: services.s.expose[0]: others cannot ask for s:3306, since 'ports' does not"]),
-        ("expose: [53]\nports: ['53:53/udp']", &["4:14: services.s.expose[0]: others cannot ask for s:53"]),
-        ("expose: [a]", &["4:14: services.s.expose[0]: \"a\" is no port"]),
-    ]);
-    let remedy = |port: &str| read(&wrap(&format!("image: i\nexpose: ['{port}']"))).expect_err(port).remove(0).remedy;
-    assert!(remedy("3306").starts_with("write \"3306:3306\" there, which opens it"), "{}", remedy("3306"));
-    assert!(remedy("53/udp").starts_with("write \"53:53/udp\" there"), "{}", remedy("53/udp"));
+fn expose_that_is_no_list_is_refused() {
+    check(&[("expose: 80", &["4:13: services.s.expose: expected a list"])]);
 }

@@ -14,8 +14,6 @@ fn deploys() {
     assert_eq!(image("deploy: {resources: {reservations: {cpus: 0.5, memory: 64m}}}").spec.reservation.cpu_milli, 500);
     let constraint = |text: &'static str| format!("deploy:\n  placement:\n    constraints:\n      - {text}");
     let refused = [
-        ("node.role == manager", "the constraint \"node.role == manager\" cannot be met: there are no managers"),
-        ("engine.labels.os == x", "the constraint \"engine.labels.os == x\" cannot be met: labels of the engine"),
         ("node.zone == x", "the constraint \"node.zone == x\" cannot be met: nodes have no such attribute"),
         ("node.labels. == x", "the constraint \"node.labels. == x\" cannot be met: nodes have no such attribute"),
         ("node.labels.a = x", "\"node.labels.a = x\" is no constraint"),
@@ -37,20 +35,11 @@ fn deploys() {
             "deploy: {replicas: '${EMPTY}'}",
             &["4:24: services.s.deploy.replicas: expected a whole number, found an empty text"],
         ),
-        ("deploy: {mode: global, replicas: 2}", &["4:38: services.s.deploy.replicas: a global service runs once"]),
         ("deploy: {mode: all}", &["4:20: services.s.deploy.mode: \"all\" is no mode"]),
         ("deploy: [a]", &["4:13: services.s.deploy: expected a mapping, found a list"]),
         (
-            "deploy: {resources: {limits: {cpus: '0.0001'}}}",
-            &["4:41: services.s.deploy.resources.limits.cpus: 0.0001 is finer"],
-        ),
-        (
             "deploy: {resources: {limits: {cpus: lots}}}",
             &["4:41: services.s.deploy.resources.limits.cpus: expected a number"],
-        ),
-        (
-            "deploy: {resources: {limits: {cpus: 0}}}",
-            &["4:41: services.s.deploy.resources.limits.cpus: a limit of zero"],
         ),
         (
             "deploy: {resources: {limits: {memory: 1x}}}",

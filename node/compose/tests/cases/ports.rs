@@ -104,41 +104,30 @@ fn ports() {
     assert_eq!(names("ports: ['53:53', '53:53/udp', '54:53', '54:53/udp']"), ["53", "53-udp", "53-54", "53-54-udp"]);
     check(&[
         ("ports: ['80/sctp']", &["4:13: services.s.ports[0]: \"sctp\" is no protocol"]),
-        ("ports: ['80/']", &["4:13: services.s.ports[0]: \"\" is no protocol"]),
-        ("ports: [':80']", &["4:13: services.s.ports[0]: \"\" is no published port"]),
-        ("ports: ['0:80']", &["4:13: services.s.ports[0]: \"0\" is no published port"]),
         ("ports: [70000]", &["4:13: services.s.ports[0]: \"70000\" is no port"]),
         ("ports: [web]", &["4:13: services.s.ports[0]: \"web\" is no port"]),
         ("ports: [[80]]", &["4:13: services.s.ports[0]: expected a port, found a list"]),
         ("ports: 80", &["4:12: services.s.ports: expected a list, found the number 80"]),
         ("ports:\n  - 80:80\n  - 80:81", &["6:9: services.s.ports[1]: port 80/tcp is published twice, first at 5:9"]),
-        ("ports: ['80', '80']", &["4:19: services.s.ports[1]: this port and the one at 4:13 would both be named '80'"]),
         (
             "ports: [{name: a, target: 1}, {name: A, target: 2}]",
             &["4:35: services.s.ports[1]: the port name 'A' is given"],
         ),
         ("ports:\n  - published: 80", &["5:9: services.s.ports[0]: a port without 'target'"]),
         ("ports:\n  - target: 80\n    host_ip: ::1", &["6:18: services.s.ports[0].host_ip: an address of one host"]),
-        (
-            "ports:\n  - target: 80\n    app_protocol: HTTP",
-            &["6:23: services.s.ports[0].app_protocol: \"HTTP\" is no application protocol"],
-        ),
-        (
-            "ports:\n  - target: 80\n    app_protocol: kubernetes.io/h2c",
-            &["6:23: services.s.ports[0].app_protocol: \"kubernetes.io/h2c\" is no application protocol"],
-        ),
         ("ports:\n  - target: 80\n    mode: vip", &["6:15: services.s.ports[0].mode: \"vip\" is no mode"]),
         ("ports:\n  - target: 80\n    tagret: 80", &["6:9: services.s.ports[0].tagret: a port has no key 'tagret'"]),
-        ("ports:\n  - target: 80\n    name: a b", &["6:15: services.s.ports[0].name: \"a b\" cannot name a port"]),
     ]);
     let two = |a: &str, b: &str| {
         format!("services:\n  a: {{image: i, ports: ['80:1'], {a}}}\n  b: {{image: i, ports: ['80:2'], {b}}}\n")
     };
-    check_text(&two("", ""), &["3:25: services.b.ports[0]: port 80/tcp is also published by the service 'a', at 2:25"]);
-    good(&two("", "deploy: {replicas: 0}"));
+    let warned = |text: String| good(&text).warnings.into_iter().map(|warning| warning.what).collect::<Vec<_>>();
+    let shared = ["port 80/tcp is also published by the service 'a', at 2:25"];
+    assert_eq!(warned(two("", "")), shared);
+    assert_eq!(warned(two("", "deploy: {replicas: 0}")), [""; 0]);
     let on = |v: &str| format!("deploy: {{placement: {{constraints: [node.labels.z == {v}]}}}}");
-    good(&two(&on("a"), &on("b")));
-    check_text(&two(&on("a"), &on("a")), &["3:25: services.b.ports[0]: port 80/tcp is also"]);
+    assert_eq!(warned(two(&on("a"), &on("b"))), [""; 0]);
+    assert_eq!(warned(two(&on("a"), &on("a"))), shared);
     assert_eq!(good(&wrap("image: i\nports: [{target: 80, mode: ingress}]")).warnings.len(), 1);
 }
 

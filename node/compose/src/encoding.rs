@@ -1,0 +1,140 @@
+//! From the bytes of a file to its text.
+//!
+//! Compose files are UTF-8 or UTF-16, as in Docker Compose. All other files are UTF-8. Latin-1 is never guessed: a wrong
+//! guess would silently change a password. No message repeats a byte of the file.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+/// Why the bytes of a file are no text that dunlin reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EncodingError {
+    /// This line is not UTF-8.
+    NotUtf8(usize),
+    /// This line of a UTF-16 file has half a character.
+    BrokenUtf16(usize),
+    /// The file is UTF-16, and only Compose files may be.
+    Utf16,
+    /// The file is UTF-32.
+    Utf32,
+}
+
+impl EncodingError {
+    /// What to do about it.
+    #[must_use]
+    pub const fn remedy(self) -> &'static str {
+        match self {
+            Self::NotUtf8(_) => "save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8",
+            Self::BrokenUtf16(_) => "correct that line, and save the file as UTF-8",
+            Self::Utf16 => "save the file as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8",
+            Self::Utf32 => "save the file as UTF-8, or convert it with iconv -f UTF-32 -t UTF-8",
+        }
+    }
+}
+
+impl fmt::Display for EncodingError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotUtf8(line) => write!(f, "line {line} is not UTF-8, probably Latin-1 or Windows-1252"),
+            Self::BrokenUtf16(line) => write!(f, "line {line} is not valid UTF-16"),
+            Self::Utf16 => f.write_str("the file is UTF-16 from line 1 on, and must be UTF-8"),
+            Self::Utf32 => f.write_str("the file is UTF-32 from line 1 on, and must be UTF-8"),
+        }
+    }
+}
+
+impl core::error::Error for EncodingError {}
+
+/// An encoding with more than one byte to each character.
+enum Wide {
+    /// With the function that reads a code unit in the file's byte order.
+    Utf16(fn([u8; 2]) -> u16),
+    Utf32,
+}
+
+/// Recognises a wide encoding by its byte order mark, or by the zero bytes of ASCII (YAML 1.2, section 5.2).
+fn detect(bytes: &[u8]) -> Option<Wide> {
+    match bytes {
+        [0, 0, 0xfe, 0xff, ..] | [0xff, 0xfe, 0, 0, ..] | [0, 0, 0, 1..=0x7f, ..] | [1..=0x7f, 0, 0, 0, ..] => {
+            Some(Wide::Utf32)
+        }
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, _, ..] => Some(Wide::Utf16(u16::from_be_bytes)),
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, _, 0, ..] => Some(Wide::Utf16(u16::from_le_bytes)),
+        _ => None,
+    }
+}
+
+/// Decodes a Compose file: UTF-8 or UTF-16, with or without a byte order mark, which it removes.
+///
+/// # Errors
+/// The bytes are in another encoding.
+pub fn decode_compose(bytes: &[u8]) -> Result<String, EncodingError> {
+    let text = match detect(bytes) {
+        Some(Wide::Utf16(unit)) => decode_utf16(bytes, unit)?,
+        Some(Wide::Utf32) | None => decode_utf8(bytes)?,
+    };
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_string())
+}
+
+/// Decodes a file that must be UTF-8, and changes nothing in it.
+///
+/// # Errors
+/// The bytes are in another encoding.
+pub fn decode_utf8(bytes: &[u8]) -> Result<String, EncodingError> {
+    match detect(bytes) {
+        Some(Wide::Utf16(_)) => Err(EncodingError::Utf16),
+        Some(Wide::Utf32) => Err(EncodingError::Utf32),
+        None => String::from_utf8(Vec::from(bytes)).map_err(|error| {
+            let before = bytes.iter().take(error.utf8_error().valid_up_to());
+            EncodingError::NotUtf8(before.filter(|byte| **byte == b'\n').count() + 1)
+        }),
+    }
+}
+
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
+    let broken = |before: &str| EncodingError::BrokenUtf16(before.matches('\n').count() + 1);
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let mut text = String::new();
+    for letter in char::decode_utf16(pairs.iter().copied().map(unit)) {
+        text.push(letter.map_err(|_| broken(&text))?);
+    }
+    if rest.is_empty() { Ok(text) } else { Err(broken(&text)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+
+    use super::*;
+
+    const TEXT: &str = "name: a\r\n# Grüße 🐦\r\n";
+
+    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    #[test]
+    fn compose_file_in_utf8_or_utf16_decodes_with_and_without_mark() {
+        for text in [TEXT.to_string(), format!("\u{feff}{TEXT}")] {
+            for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
+                assert_eq!(decode_compose(&bytes).as_deref(), Ok(TEXT), "{bytes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_file_in_utf16_is_refused() {
+        for text in ["A=1", "\u{feff}A=1"] {
+            assert_eq!(decode_utf8(&utf16(text, u16::to_le_bytes)), Err(EncodingError::Utf16));
+        }
+    }
+
+    #[test]
+    fn undecodable_bytes_are_refused_with_their_line() {
+        assert_eq!(decode_compose(b"a: 1\r\nb: 2\r\nc: Gr\xfc\xdfe\r\n"), Err(EncodingError::NotUtf8(3)));
+        assert_eq!(decode_compose(b"\xff\xfea\0\n\0b"), Err(EncodingError::BrokenUtf16(2)));
+        assert_eq!(decode_compose(b"\xff\xfea\0\n\0\0\xd8b\0"), Err(EncodingError::BrokenUtf16(2)));
+        assert_eq!(decode_compose(b"\xff\xfe\0\0a\0\0\0"), Err(EncodingError::Utf32));
+    }
+}
