@@ -156,7 +156,7 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
         allow: Network::private(),
         cookies: Cookies::new(rng),
         forwarder: OnceLock::new(),
-        clients: crate::clients::Clients::new(Arc::default(), dunlin_gossip::rng::Seed(1), Arc::default()),
+        clients: crate::clients::Clients::new(Arc::default(), Seed(1), Arc::default()),
         panics: AtomicU64::new(0),
         turns: Arc::new(Semaphore::new(TURNS)),
     }

@@ -5,6 +5,7 @@
 //!
 //! What may run only under a lease has a guard ([`guard`]) from before its start to its end, and without one it is ended.
 
+mod live;
 mod output;
 
 use std::net::IpAddr;
@@ -12,14 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::face::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
-use dunlin_gossip::model::{AllocId, ContainerOption, Hook, StackName, StopPolicy, Workload};
+use dunlin_gossip::model::{AllocId, StopPolicy, Workload};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use live::Live;
 pub(super) use output::send;
 
-use super::dns::Registration;
 use super::docker::{AGAIN, CALL, Engine, Found, NotStarted, State};
 use super::guard::{self, Guards, Lease};
 use super::{Order, hooks, saved};
@@ -27,37 +27,10 @@ use crate::keep::record;
 
 /// Between two kills of a container that does not end.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
-/// Before a signal that the engine did not take is sent again.
-const SIGNAL_AGAIN: Duration = Duration::from_millis(500);
 /// An engine tells within this that what it has just started is over again.
 const END_TOLD: Duration = Duration::from_secs(2);
 /// As good as for ever.
 const YEAR: Duration = Duration::from_secs(31_536_000);
-
-#[derive(Debug)]
-struct Live {
-    attempt: u32,
-    id: String,
-    stack: Option<StackName>,
-    stop: Option<Stopping>,
-    /// Of what may run only under one; none once its guard is gone.
-    lease: Option<Lease>,
-    /// Exit code 0 ends it for good.
-    may_be_done: bool,
-    /// The options that matter after the start ([`saved`]).
-    options: Vec<ContainerOption>,
-    /// Keeps its `dns` in force.
-    _dns: Registration,
-}
-
-/// It was told to stop.
-#[derive(Debug)]
-struct Stopping {
-    /// Sends its signal until the engine takes it. Not the allocation's own task: that must not be deaf to a longer lease meanwhile.
-    sending: JoinSet<()>,
-    /// SIGKILL then.
-    kill_at: Instant,
-}
 
 /// The task.
 #[derive(Debug)]
@@ -84,48 +57,6 @@ enum Wake {
 }
 
 type Orders = mpsc::UnboundedReceiver<Order>;
-
-impl Live {
-    /// When something is due, if nothing else happens.
-    fn due(&self) -> Instant {
-        self.stop.as_ref().map_or_else(|| Instant::now() + YEAR, |stop| stop.kill_at)
-    }
-
-    /// Ends it by this signal, and kills it then. An earlier signal that the engine has not taken yet is not sent any more.
-    fn end_by(&mut self, engine: &Arc<Engine>, signal: &str, kill_at: Instant) {
-        let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), signal.to_owned());
-        let mut stop = Stopping { sending: JoinSet::new(), kill_at };
-        stop.sending.spawn(async move {
-            while !engine.signal(&id, &signal).await {
-                sleep(SIGNAL_AGAIN).await;
-            }
-        });
-        self.stop = Some(stop);
-    }
-
-    /// Runs the hooks for at most the grace period, then stops the container with a grace period of its own.
-    fn end_after_hooks(&mut self, engine: &Arc<Engine>, hooks: Vec<Hook>, policy: &StopPolicy) {
-        let (engine, id, signal) = (Arc::clone(engine), self.id.clone(), policy.signal.clone());
-        let grace = policy.grace.min(YEAR);
-        let mut stop = Stopping { sending: JoinSet::new(), kill_at: Instant::now() + grace * 2 };
-        stop.sending.spawn(async move {
-            engine.run_pre_stop(&id, &hooks, grace).await;
-            while !engine.signal(&id, &signal).await {
-                sleep(SIGNAL_AGAIN).await;
-            }
-            sleep(grace).await;
-            engine.signal(&id, "SIGKILL").await;
-        });
-        self.stop = Some(stop);
-    }
-
-    /// Nobody would end it at the end of its lease, so it ends now: by the kernel, and by the engine as long as that takes.
-    async fn end_unguarded(&mut self) {
-        tracing::warn!(container = self.id, "it may run only under a lease, and its guard is gone: killed");
-        guard::kill_now(&self.id).await;
-        self.stop = Some(Stopping { sending: JoinSet::new(), kill_at: Instant::now() });
-    }
-}
 
 impl Container {
     pub(super) fn new(
@@ -154,7 +85,10 @@ impl Container {
         };
         match exit {
             Some(exit) => self.last = Some((attempt, exit)),
-            None => self.live = Some(self.take(found).await),
+            None => {
+                self.live = Some(self.take(found).await);
+                self.save_running().await;
+            }
         }
         (self, Adopted { alloc, attempt, instance: None, exit })
     }
@@ -228,6 +162,15 @@ impl Container {
         }
     }
 
+    /// Records what runs now. A container under a lease is left out: no agent may adopt it without its engine.
+    async fn save_running(&self) {
+        let running = self.live.as_ref().filter(|live| live.lease.is_none() && live.stop.is_none()).map(|live| {
+            let Live { attempt, id, stack, may_be_done, .. } = live;
+            saved::Running { attempt: *attempt, id: id.clone(), stack: stack.clone(), may_be_done: *may_be_done }
+        });
+        self.engine.save_running(self.alloc, running).await;
+    }
+
     async fn tell(&self, event: DriverEvent) {
         // Without a listener the agent is ending; the next one asks the engine.
         let _ending = self.events.send(event).await;
@@ -249,6 +192,7 @@ impl Container {
                 match launched {
                     Ok(Some(live)) => {
                         self.live = Some(live);
+                        self.save_running().await;
                         DriverEvent::Started { alloc, attempt, instance: None }
                     }
                     Ok(None) => {
@@ -407,7 +351,7 @@ impl Container {
         }
         let _kept = found.pop_if(|newest| newest.attempt < attempt && newest.state == State::Ended);
         for old in found {
-            if !self.engine.remove(&old.id).await {
+            if !self.engine.stop_and_remove(&old).await {
                 let text = format!("run {} of this allocation could not be removed", old.attempt);
                 return Err(StartFailure::Other(text));
             }
@@ -451,6 +395,7 @@ impl Container {
             false => exit,
         };
         self.last = Some((live.attempt, exit));
+        self.save_running().await;
         self.tell(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
         if let Some(lease) = &mut live.lease {
             lease.over().await;

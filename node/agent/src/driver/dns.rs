@@ -7,7 +7,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bollard::models::HostConfig;
-use bollard::query_parameters::InspectContainerOptions;
 use dunlin_dns::{ClientEntry, ExpectedClient};
 use dunlin_gossip::model::ContainerOption;
 use tokio::task::JoinSet;
@@ -95,7 +94,7 @@ impl Engine {
     async fn address_of(&self, id: &str) -> Option<IpAddr> {
         loop {
             if let Ok(docker) = self.client() {
-                match call(docker.inspect_container(id, None::<InspectContainerOptions>)).await {
+                match call(self.inspect(&docker, id)).await {
                     Ok(container) => {
                         let networks = container.network_settings?.networks?;
                         return networks.into_values().find_map(|network| network.ip_address?.parse().ok());

@@ -5,9 +5,10 @@
 //! node's is never touched, whatever its name.
 
 mod bindings;
+mod patience;
 mod pulls;
+mod states;
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,8 +19,8 @@ use bollard::models::{
     ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, DeviceMapping, DeviceRequest, HostConfig,
 };
 use bollard::query_parameters::{
-    InspectContainerOptions, KillContainerOptionsBuilder, ListContainersOptionsBuilder, LogsOptionsBuilder,
-    RemoveContainerOptionsBuilder, StartContainerOptions, WaitContainerOptions,
+    KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
+    WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use bytes::Bytes;
@@ -217,7 +218,8 @@ impl Engine {
 
     /// Starts what was made.
     pub(super) async fn begin(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
-        let begun = call(self.client()?.start_container(id, None::<StartContainerOptions>)).await;
+        let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
+        let begun = self.long_call(&self.client()?, start).await;
         begun.map_err(|error| refused(&error, spec))
     }
 
@@ -322,7 +324,7 @@ impl Engine {
         let sent = async {
             let mut own = None;
             if signal == ANY_SIGNAL {
-                let container = docker.inspect_container(id, None::<InspectContainerOptions>).await?;
+                let container = self.inspect(&docker, id).await?;
                 own = container.config.and_then(|config| config.stop_signal).filter(|own| !own.is_empty());
             }
             let options = KillContainerOptionsBuilder::default().signal(own.as_deref().unwrap_or(signal)).build();
@@ -356,9 +358,7 @@ impl Engine {
         let docker = self.client()?;
         let mut labels = vec![format!("{LABEL}cluster={}", self.cluster), format!("{LABEL}node={}", self.node)];
         labels.extend(alloc.map(|alloc| format!("{LABEL}alloc={alloc}")));
-        let filters = HashMap::from([("label".to_owned(), labels)]);
-        let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        let listed = call(docker.list_containers(Some(options)));
+        let listed = call(self.list_labelled(&docker, labels));
         let mut found: Vec<Found> =
             listed.await.map_err(|error| StartFailure::Other(unanswered(&error)))?.iter().filter_map(read).collect();
         found.sort_by_key(|found| (found.alloc, found.attempt));
@@ -369,7 +369,7 @@ impl Engine {
     /// down may end with code 0, and was not done.
     pub(super) async fn ended(&self, id: &str) -> Result<Option<Exit>, StartFailure> {
         let docker = self.client()?;
-        match call(docker.inspect_container(id, None::<InspectContainerOptions>)).await {
+        match call(self.inspect(&docker, id)).await {
             Ok(container) => {
                 let state = container.state.unwrap_or_default();
                 let never_ran = state.started_at.as_deref().is_none_or(|at| at.starts_with("0001-"));

@@ -341,7 +341,8 @@ async fn find_processes(exec: Arc<Exec>, until: tokio::time::Instant) -> Vec<Tak
     taken.buffer_unordered(MAX_ADOPTING).collect().await
 }
 
-/// The last container of each allocation. If the engine does not say by then, nothing runs under a lease any more.
+/// The last container of each allocation. If the engine is there and does not say by then, those that ran when the last
+/// agent ended count as running, and nothing runs under a lease any more.
 async fn find_containers(engine: &Engine, guards: &Guards, until: tokio::time::Instant) -> Vec<docker::Found> {
     let listed = async {
         while engine.is_silent() {
@@ -349,26 +350,30 @@ async fn find_containers(engine: &Engine, guards: &Guards, until: tokio::time::I
         }
         for _ in 0..ADOPT_TRIES {
             match engine.list(None).await {
-                Ok(found) => return Some(found),
-                Err(StartFailure::NoDriver) => return None,
+                Ok(found) => return Ok(found),
+                Err(StartFailure::NoDriver) => break,
                 Err(failure) => tracing::warn!(?failure, "the containers of an earlier agent are not told"),
             }
         }
-        None
+        Err(engine.client().is_ok())
     };
-    match tokio::time::timeout_at(until, listed).await {
-        Ok(Some(found)) => {
+    let is_there = match tokio::time::timeout_at(until, listed).await {
+        Ok(Ok(found)) => {
             // By allocation and attempt: the last one stays.
             let last: BTreeMap<AllocId, docker::Found> = found.into_iter().map(|found| (found.alloc, found)).collect();
             return last.into_values().collect();
         }
-        Ok(None) => {}
-        Err(_) => tracing::warn!("the container engine does not say in time what runs: that is started anew"),
-    }
+        Ok(Err(is_there)) => is_there,
+        Err(_) => true,
+    };
     // What is not adopted now is nobody's, and removed once the engine answers. Containers outlive engines: the core
     // will hold these for gone, and another node may start them at once.
     guards.end_all().await;
-    Vec::new()
+    if !is_there {
+        return Vec::new();
+    }
+    tracing::warn!("the container engine does not list its containers: those that ran before count as running");
+    engine.load_running().await
 }
 
 /// Takes a task off the books, unless an order waits for it.
@@ -430,12 +435,13 @@ impl Shared {
                 return;
             }
         };
-        for found in found {
+        let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
             let known = self.books().kind(found.alloc) == Some(DriverKind::Docker);
-            if !known && self.engine.remove(&found.id).await {
-                tracing::warn!(alloc = %found.alloc, "a container that nobody claims was removed");
+            if !known && self.engine.stop_and_remove(&found).await {
+                tracing::warn!(alloc = %found.alloc, "a container that nobody claims was stopped and removed");
             }
-        }
+        });
+        removals.await;
     }
 
     fn container(&self, alloc: AllocId) -> Container {

@@ -158,7 +158,7 @@ impl Place {
         self.work(alloc).is_dir()
     }
 
-    fn allocs(&self) -> impl Iterator<Item = AllocId> {
+    pub(super) fn allocs(&self) -> impl Iterator<Item = AllocId> {
         entries(&self.root).filter_map(|name| AllocId::parse(&name))
     }
 

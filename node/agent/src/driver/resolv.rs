@@ -18,7 +18,7 @@ use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use nix::errno::Errno;
 
 use super::dns::DnsSettings;
-use super::docker::{Engine, call, status};
+use super::docker::{Engine, status};
 use super::runner::blocking;
 use crate::keep::mounts;
 use crate::names::RESOLV_CONF;
@@ -38,12 +38,15 @@ impl Engine {
         spec: &StartSpec,
         mut body: ContainerCreateBody,
     ) -> Result<ContainerCreateResponse, Error> {
-        let options = || Some(CreateContainerOptionsBuilder::default().name(name).build());
+        let create = |body: ContainerCreateBody| {
+            let options = CreateContainerOptionsBuilder::default().name(name).build();
+            self.long_call(docker, async move |docker: Docker| docker.create_container(Some(options), body).await)
+        };
         let own = spec.workload.options();
         let settings = DnsSettings::of(own);
         // A container in a peer's network namespace gets the peer's file from the engine.
         if own.iter().any(|option| matches!(option, ContainerOption::NetworkOf(_))) {
-            return call(docker.create_container(options(), body)).await;
+            return create(body).await;
         }
         // On the host's network the server cannot tell a container by its address.
         let asks_this_node = !own.contains(&ContainerOption::NoNetwork)
@@ -58,7 +61,7 @@ impl Engine {
                     // Writable, as the engine's own file is: VPN clients put their resolver there.
                     let read_only = Some(own.contains(&ContainerOption::ReadOnly));
                     host.mounts.get_or_insert_default().push(Mount { read_only, ..in_place(&file, RESOLV_CONF) });
-                    let made = call(docker.create_container(options(), mounting)).await;
+                    let made = create(mounting).await;
                     // It sees other files than this agent, or its author mounts one there.
                     if !made.as_ref().is_err_and(|error| matches!(status(error), Some(400 | 500))) {
                         return made;
@@ -72,7 +75,7 @@ impl Engine {
             let ResolvConf { servers, search, options } = names;
             (host.dns, host.dns_search, host.dns_options) = (Some(servers), Some(search), Some(options));
         }
-        call(docker.create_container(options(), body)).await
+        create(body).await
     }
 
     /// In the directory of its attempt, as a process has it.

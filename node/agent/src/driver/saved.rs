@@ -1,18 +1,33 @@
-//! Saves the options that the driver needs while a container runs, so that the next agent has them too.
+//! Saves what the next agent needs to know about a running container, in the allocation's private directory.
 //!
-//! They lie in the allocation's private directory. Labels would show the variables of a hook in every listing.
+//! The options that matter after the start are not labels, because labels would show the variables of a hook in every
+//! listing. The record of a running container lets an agent adopt it while the engine is silent.
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 
 use dunlin_core::face::{StartFailure, StartSpec};
-use dunlin_gossip::model::{AllocId, ContainerOption};
+use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use super::docker::Engine;
+use super::docker::{Engine, Found, State};
 use super::place::make_private;
 use super::runner::blocking;
+use crate::keep::record;
 
-const FILE: &str = "options.json";
+const OPTIONS: &str = "options.json";
+const RUNNING: &str = "running.json";
+
+/// A container that ran when an agent last saw it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Running {
+    pub(super) attempt: u32,
+    pub(super) id: String,
+    pub(super) stack: Option<StackName>,
+    pub(super) may_be_done: bool,
+}
 
 /// The options of a container that matter after its start.
 pub(super) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> {
@@ -29,24 +44,69 @@ impl Engine {
         if options.is_empty() {
             return Ok(());
         }
-        let save = move || {
-            make_private(&dir)?;
-            fs::write(dir.join(FILE), serde_json::to_vec(&options)?)
-        };
-        blocking(save)
-            .await
-            .map_err(|error| StartFailure::Other(format!("cannot save the container's options: {error}")))
+        let saved = blocking(move || write(&dir, OPTIONS, &options)).await;
+        saved.map_err(|error| StartFailure::Other(format!("cannot save the container's options: {error}")))
     }
 
     /// Loads the options that an earlier agent saved.
     pub(super) async fn load_options(&self, alloc: AllocId) -> Vec<ContainerOption> {
-        let path = self.place.work(alloc).join(FILE);
-        let load = move || serde_json::from_slice(&fs::read(path)?).map_err(io::Error::from);
-        blocking(load).await.unwrap_or_else(|error| {
+        let dir = self.place.work(alloc);
+        blocking(move || read(&dir, OPTIONS)).await.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
                 tracing::warn!(%alloc, %error, "cannot read the saved options: 'dns' and 'pre_stop' do not apply");
             }
             Vec::new()
         })
     }
+
+    /// Records the container that runs for an allocation, or that none does. The record is valid for this boot of the
+    /// host and this data directory only, so it need not survive a power cut.
+    pub(super) async fn save_running(&self, alloc: AllocId, running: Option<Running>) {
+        let (dir, data) = (self.place.work(alloc), self.place.data().to_owned());
+        let save = move || match running {
+            Some(running) => write(&dir, RUNNING, &(record::boot_id()?, data, running)),
+            None => fs::remove_file(dir.join(RUNNING)),
+        };
+        if let Some(error) = blocking(save).await.err().filter(|error| error.kind() != ErrorKind::NotFound) {
+            tracing::warn!(%alloc, %error, "cannot record whether its container runs");
+        }
+    }
+
+    /// The containers that ran when an earlier agent ended.
+    pub(super) async fn load_running(&self) -> Vec<Found> {
+        let place = self.place.clone();
+        let load = move || {
+            let this_boot = record::boot_id()?;
+            let found = |alloc: AllocId| {
+                let (boot, data, running): (String, String, Running) = read(&place.work(alloc), RUNNING).ok()?;
+                let Running { attempt, id, stack, may_be_done } = running;
+                let is_current = boot == this_boot && data == place.data();
+                let state = State::Running;
+                is_current.then_some(Found {
+                    alloc,
+                    attempt,
+                    id,
+                    stack,
+                    state,
+                    is_leased: false,
+                    may_be_done,
+                    data,
+                    boot,
+                })
+            };
+            Ok(place.allocs().filter_map(found).collect())
+        };
+        blocking(load).await.unwrap_or_default()
+    }
+}
+
+fn write(dir: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
+    make_private(dir)?;
+    let partial = dir.join(name).with_extension("partial");
+    fs::write(&partial, serde_json::to_vec(value)?)?;
+    fs::rename(partial, dir.join(name))
+}
+
+fn read<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<T> {
+    Ok(serde_json::from_slice(&fs::read(dir.join(name))?)?)
 }

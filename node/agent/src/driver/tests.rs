@@ -141,7 +141,8 @@ async fn answer(mut stream: UnixStream, containers: Value, deaf_to: &str, has_fa
         ("200 OK", "a line\n".to_owned())
     } else {
         // All in one: its version, its network, a container, and the end of that.
-        let state = json!({"Running": false, "ExitCode": 0, "StartedAt": "2026-03-01T12:00:00Z"});
+        let status = if containers.to_string().contains("stopped") { "stopped" } else { "exited" };
+        let state = json!({"Status": status, "Running": false, "ExitCode": 0, "StartedAt": "2026-03-01T12:00:00Z"});
         let id = asked.split("/containers/").nth(1).unwrap_or_default();
         let config = json!({"Labels": {"dunlin.engine": run_of(id)}});
         let all = json!({"ApiVersion": "1.44", "Id": "this", "State": state, "StatusCode": 0, "Config": config});
@@ -155,6 +156,20 @@ async fn answer(mut stream: UnixStream, containers: Value, deaf_to: &str, has_fa
 #[tokio::test]
 async fn an_engine_that_does_not_say_what_runs_holds_up_nobody() {
     assert_eq!(adopted(json!([]), "/containers/json").await, DriverEvent::Adopted(Vec::new()));
+}
+
+#[tokio::test]
+async fn states_of_podman_are_read_as_docker_s_nearest() {
+    let states = [("c1", "stopped"), ("c2", "running"), ("c3", "initialized"), ("other", "stopped")];
+    let listed = (1..).zip(states).map(|(alloc, (id, state))| {
+        let mut container = container(id, AllocId(alloc), state);
+        container["Labels"]["dunlin.cluster"] = CLUSTER.to_string().into();
+        container["Labels"]["dunlin.node"] = if id == "other" { "another".to_owned() } else { NODE.to_string() }.into();
+        container
+    });
+    let DriverEvent::Adopted(all) = adopted(listed.collect(), "/nothing").await else { panic!("no list") };
+    let ends: Vec<Option<Exit>> = all.into_iter().map(|adopted| adopted.exit).collect();
+    assert_eq!(ends, [Some(Exit::Code(0)), None, Some(Exit::Code(0))]);
 }
 
 #[tokio::test]

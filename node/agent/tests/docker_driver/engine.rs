@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dunlin_core::face::{Adopted, DriverEvent, Exit, StartFailure};
-use dunlin_gossip::model::{AllocId, DriverKind};
+use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
 
 use crate::host::{Host, PATIENCE, image};
 use crate::way::Way;
@@ -97,4 +97,47 @@ async fn what_an_engine_runs_that_is_silent_at_first_is_adopted() {
     host.stop("SIGKILL", PATIENCE);
     assert_eq!(host.exit(1).await, Exit::Code(137));
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec, DriverKind::Docker]);
+}
+
+#[tokio::test]
+async fn container_stays_when_the_engine_is_silent_throughout_the_agent_s_start() {
+    let test = "container_stays_when_the_engine_is_silent_throughout_the_agent_s_start";
+    let Some(image) = image(test, &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut way = Way::new(dir.path());
+    way.open();
+    let mut host = Host::with_engine(&way.address()).await;
+    assert_eq!(host.adopted().await, []);
+    host.run(host.spec(1, &image.name, "trap 'exit 7' TERM; echo ready; while :; do sleep 0.05; done")).await;
+    host.log_has("ready").await;
+    host = host.again(async || way.hang(true)).await;
+    let alloc = host.alloc();
+    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, exit: None }]);
+    way.hang(false);
+    host.stop("SIGTERM", PATIENCE);
+    assert_eq!(host.exit(1).await, Exit::Code(7));
+}
+
+#[tokio::test]
+async fn unclaimed_container_gets_its_stop_signal_before_it_is_removed() {
+    let Some(image) = image("unclaimed_container_gets_its_stop_signal_before_it_is_removed", &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut way = Way::new(dir.path());
+    way.open();
+    let mut host = Host::with_engine(&way.address()).await;
+    assert_eq!(host.adopted().await, []);
+    let script = "trap 'touch /data/saved; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
+    let mut spec = host.spec(1, &image.name, script);
+    let data = tempfile::tempdir().unwrap();
+    let source = MountSource::Host(HostPath { path: data.path().display().to_string(), ..HostPath::default() });
+    let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
+    container.options = vec![ContainerOption::Mounts(vec![Mount { target: "/data".into(), read_only: false, source }])];
+    spec.stop.grace = PATIENCE;
+    host.run(spec).await;
+    host.log_has("ready").await;
+    host = host.again(async || way.close()).await;
+    assert_eq!(host.adopted().await, []);
+    way.open();
+    host.no_containers().await;
+    assert!(data.path().join("saved").exists());
 }

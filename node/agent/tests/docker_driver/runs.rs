@@ -206,7 +206,7 @@ async fn limits_are_the_engine_s() {
     let format = "{{.HostConfig.CpuQuota}} {{.HostConfig.CpuPeriod}} {{.HostConfig.Memory}} {{.HostConfig.MemorySwap}} \
                   {{.HostConfig.PidsLimit}}";
     let told = docker(&["inspect", "--format", format, &host.containers()[0]]).unwrap();
-    assert_eq!(told, "25000 100000 33554432 33554432 20");
+    assert_eq!(told, "25000 100000 33554432 67108864 20");
     host.stop("SIGKILL", Duration::ZERO);
     host.exit(1).await;
 }
