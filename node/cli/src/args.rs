@@ -9,6 +9,7 @@ mod project;
 mod replicas;
 mod rollout;
 mod run;
+mod secret;
 mod sim;
 mod volume;
 
@@ -26,6 +27,7 @@ pub(crate) use project::ProjectOptions;
 pub(crate) use replicas::{Restart, Scale};
 pub(crate) use rollout::{History, Rollback, Rollout, RolloutStatus};
 pub(crate) use run::Run;
+pub(crate) use secret::Secret;
 pub(crate) use sim::{Sim, SimFlock, SimInit, SimPlace, SimSweep};
 pub(crate) use volume::Volume;
 
@@ -134,6 +136,9 @@ pub(crate) enum Command {
     /// Named volumes: where their data is, and its end
     #[command(subcommand)]
     Volume(Volume),
+    /// Values of external secrets and configs, for deploys from this machine
+    #[command(subcommand)]
+    Secret(Secret),
     /// Concurrent writes that differ, and which of them is in force; `resolve` settles one
     #[command(
         args_conflicts_with_subcommands = true,

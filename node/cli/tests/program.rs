@@ -75,3 +75,36 @@ fn a_large_world_comes_through_a_pipe_and_is_the_same_with_large_pages() -> Resu
     assert_eq!(hash(None)?, hash(Some("glibc.malloc.check=0"))?);
     Ok(())
 }
+
+#[test]
+fn deploy_needs_the_external_secret_that_secret_create_stores() -> Result<(), std::io::Error> {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let dir = std::env::temp_dir().join(format!("dunlin-secret-{}", std::process::id()));
+    std::fs::create_dir_all(&dir)?;
+    std::fs::write(dir.join("value"), "hunter2")?;
+    std::fs::write(
+        dir.join("compose.yaml"),
+        "services: {s: {image: i, secrets: [db]}}\nsecrets: {db: {external: true}}",
+    )?;
+    let dunlin = |words: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dunlin"));
+        command.args(words.split(' ')).current_dir(&dir).env("XDG_CONFIG_HOME", &dir).env("DUNLIN_DATA_DIR", &dir);
+        let output = command.output()?;
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(!said.contains("hunter2"), "{said}");
+        Ok::<_, std::io::Error>((output.status.code(), said))
+    };
+    let (code, said) = dunlin("deploy")?;
+    assert!(code == Some(2) && said.contains("dunlin secret create db FILE"), "{said}");
+
+    assert_eq!(dunlin("secret create db value")?.0, Some(0));
+    assert_eq!(std::fs::metadata(dir.join("dunlin/secrets/db"))?.permissions().mode() & 0o777, 0o600);
+    assert!(dunlin("secret ls --json")?.1.contains("\"name\": \"db\""));
+    assert!(!dunlin("deploy")?.1.contains("secret create"), "only the agent is missing now");
+
+    assert_eq!(dunlin("secret create ../db value")?.0, Some(2));
+    assert_eq!(dunlin("secret rm db")?.0, Some(0));
+    assert_eq!(dunlin("secret rm db")?.0, Some(2));
+    std::fs::remove_dir_all(&dir)
+}

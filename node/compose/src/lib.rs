@@ -32,6 +32,7 @@ extern crate std;
 
 mod dotenv;
 mod encoding;
+mod external;
 mod fields;
 mod files;
 mod interpolate;
@@ -46,6 +47,7 @@ mod words;
 
 pub use dotenv::{Dotenv, dotenv};
 pub use encoding::{EncodingError, decode_compose, decode_utf8};
+pub use external::{ExternalKind, is_external_name};
 pub use fields::is_reference;
 pub use files::Proxies;
 pub use parse::{Beside, Project, Source, normalize_name, parse, parse_with, stack_name};

@@ -189,6 +189,7 @@ fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &
             found.insert(name, (service, rollout));
         }
     }
+    fields::link_peers(services, &mut found, log);
     let (_, _, order) = given;
     order.settle(&mut found, log);
     // What names a service that could not be read would be refused for that alone.

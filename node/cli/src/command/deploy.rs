@@ -5,13 +5,14 @@ use std::time::Instant;
 use dunlin_agent::api::types::{DeployBody, WrittenBody};
 
 use super::awaited::Awaited;
-use super::{Done, local_paths, project, write};
+use super::{Done, local_paths, project, secret, write};
 use crate::args::Deploy;
 use crate::client::Client;
 
 pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let started = Instant::now();
     let (stack, project) = project::read(&args.file, &args.project, args.stack.as_ref(), &args.profile)?;
+    secret::require_values(&project)?;
     for warning in &project.warnings {
         eprintln!("warning: {warning}");
     }

@@ -23,6 +23,7 @@ pub(crate) mod project;
 mod restart;
 mod rollout;
 mod run;
+mod secret;
 mod sim;
 mod sim_compare;
 mod sim_figures;
@@ -79,6 +80,7 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Rollback(args) => rollout::rollback(&client, &args),
         Command::Rm(args) => write::rm(&client, &args),
         Command::Volume(args) => volume::run(&client, &args),
+        Command::Secret(args) => secret::run(&args),
         Command::Conflicts(args) => conflicts::run(&client, &args),
         Command::Node(args) => node::run(&client, &args),
         Command::Ca(Ca::Rotate { json }) => node::rotate(&client, json),

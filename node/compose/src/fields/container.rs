@@ -8,9 +8,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_gossip::model::{ContainerOption, HostDevice, Logging, NodeName, Ulimit};
+use dunlin_gossip::model::{ContainerOption, Content, EngineDevices, HostDevice, Logging, Ulimit};
 
-use super::{amounts, files, labels};
+use super::{amounts, dns, engine, files, health, hooks, labels, limits, peers};
 use crate::problem::Log;
 use crate::schema::{self, Fields, Table, Verdict::Used};
 use crate::tree::Kind;
@@ -23,14 +23,18 @@ const GROUP: &str = "write groups by name or number";
 const HOSTNAME: &str = "write one name, as in db-1";
 const HOSTS: &str = "write 'NAME: ADDRESS' lines, or '- NAME=ADDRESS' items; the host itself is host-gateway";
 const SCORE: &str = "write a whole number from -1000 to 1000";
-const SECURITY: &str = "write no-new-privileges, seccomp=unconfined, systempaths=unconfined, label=... or apparmor=PROFILE; a \
-                        profile in a file is not on the nodes";
+const RULE: &str = "write TYPE MAJOR:MINOR ACCESS, as in 'c 189:* rmw'";
+const SECURITY: &str = "write no-new-privileges, seccomp=FILE, systempaths=unconfined, label=... or apparmor=PROFILE";
 const SYSCTL: &str =
     "write net.*, fs.mqueue.*, or one of kernel's for messages and shared memory; set others on the hosts";
 const TMPFS: &str = "write /PATH or /PATH:OPTIONS, as in /run:size=64m";
 const ULIMIT: &str = "write a whole number, -1 for none, or 'soft' and 'hard'";
 const USER: &str = "write USER or USER:GROUP, each by name or number, in quotes";
 
+/// What Go reads as a boolean.
+const BOOLEANS: &str = "1 t T true TRUE True 0 f F false FALSE False";
+/// Bytes of a host name, as the kernel has it.
+const MAX_HOSTNAME: usize = 64;
 /// capabilities(7), without `CAP_`.
 const CAPABILITIES: &str = "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN DAC_OVERRIDE \
     DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE MKNOD \
@@ -40,7 +44,7 @@ const CAPABILITIES: &str = "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPE
 /// What engines know of setrlimit(2).
 const ULIMITS: &str = "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
 /// The kernel's settings that each container has for itself, beside `net.` and `fs.mqueue.`.
-const SYSCTLS: &str = "kernel.msgmax kernel.msgmnb kernel.msgmni kernel.sem kernel.shm_rmid_forced kernel.shmall kernel.shmmax \
+const SYSCTLS: &str = "kernel.domainname kernel.msgmax kernel.msgmnb kernel.msgmni kernel.sem kernel.shm_rmid_forced kernel.shmall kernel.shmmax \
     kernel.shmmni";
 
 /// `logging`.
@@ -48,9 +52,9 @@ const LOGGING: Table = Table { name: "'logging'", extensible: true, keys: &[("dr
 
 type Reader = fn(&Value<'_>, &mut Log<'_>) -> Option<ContainerOption>;
 
-/// Each key and what it says, in the order of [`ContainerOption`].
-const KEYS: [(&str, Reader); 28] = [
-    ("user", |v, log| user(v, log).map(ContainerOption::User)),
+/// Each key and what it says. The order is part of the revision, so new keys go last.
+const KEYS: &[(&str, Reader)] = &[
+    ("user", |v, log| container_user(v, log).map(ContainerOption::User)),
     ("hostname", |v, log| hostname(v, log).map(ContainerOption::Hostname)),
     ("cap_add", |v, log| each(v, log, "capability", CAPABILITY, capability).map(ContainerOption::CapAdd)),
     ("cap_drop", |v, log| each(v, log, "capability", CAPABILITY, capability).map(ContainerOption::CapDrop)),
@@ -70,21 +74,53 @@ const KEYS: [(&str, Reader); 28] = [
     ("oom_score_adj", |v, log| score(v, log).map(ContainerOption::OomScoreAdj)),
     ("tty", |v, log| v.boolean(log)?.then_some(ContainerOption::Tty)),
     ("stdin_open", |v, log| v.boolean(log)?.then_some(ContainerOption::StdinOpen)),
-    ("pid", |v, log| is_of_host(v, log)?.then_some(ContainerOption::HostPid)),
-    ("ipc", |v, log| is_of_host(v, log)?.then_some(ContainerOption::HostIpc)),
+    ("pid", peers::pid),
+    ("ipc", peers::ipc),
     ("configs", |v, log| files::files(v, "/", log).map(ContainerOption::Configs)),
     ("secrets", |v, log| files::files(v, "/run/secrets/", log).map(ContainerOption::Secrets)),
     ("annotations", |v, log| texts(v, log).map(ContainerOption::Annotations)),
     ("logging", |v, log| logging(v, log).map(ContainerOption::Logging)),
-    ("network_mode", |v, log| has_host_network(v, log)?.then_some(ContainerOption::HostNetwork)),
+    ("network_mode", peers::network_mode),
     ("pull_policy", pull_policy),
     // Whoever deploys does not wait for the output of any.
     ("attach", |v, log| v.boolean(log).and(None)),
+    ("dns", |v, log| dns::servers(v, log).map(ContainerOption::DnsServers)),
+    ("dns_search", |v, log| dns::words(v, log).map(ContainerOption::DnsSearch)),
+    ("dns_opt", |v, log| dns::words(v, log).map(ContainerOption::DnsOptions)),
+    ("runtime", |v, log| engine::name(v, log).map(ContainerOption::Runtime)),
+    ("post_start", |v, log| hooks::hooks(v, log).map(ContainerOption::PostStart)),
+    ("pre_stop", |v, log| hooks::hooks(v, log).map(ContainerOption::PreStop)),
+    ("memswap_limit", |v, log| limits::memory_swap(v, log).map(ContainerOption::MemorySwap)),
+    ("mem_swappiness", |v, log| limits::swappiness(v, log).map(ContainerOption::MemorySwappiness)),
+    ("oom_kill_disable", |v, log| v.boolean(log)?.then_some(ContainerOption::OomKillDisable)),
+    ("blkio_config", |v, log| limits::block_io(v, log).map(ContainerOption::BlockIo)),
+    ("domainname", |v, log| engine::name(v, log).map(ContainerOption::DomainName)),
+    ("uts", |v, log| engine::is_host(v, log)?.then_some(ContainerOption::HostUts)),
+    ("userns_mode", |v, log| engine::name(v, log).map(ContainerOption::UserNamespace)),
+    ("mac_address", |v, log| engine::mac_address(v, log).map(ContainerOption::MacAddress)),
+    ("cgroup", |v, log| engine::is_host(v, log).map(ContainerOption::HostCgroupNamespace)),
+    ("cgroup_parent", |v, log| engine::name(v, log).map(ContainerOption::CgroupParent)),
+    ("device_cgroup_rules", |v, log| each(v, log, "rule", RULE, device_rule).map(ContainerOption::DeviceCgroupRules)),
+    ("storage_opt", |v, log| texts(v, log).map(ContainerOption::StorageOptions)),
+    ("use_api_socket", engine::api_socket),
+    ("volumes_from", |v, log| peers::volumes_from(v, log).map(ContainerOption::VolumesFrom)),
+    ("cpu_count", engine::windows_only),
+    ("cpu_percent", engine::windows_only),
+    ("credential_spec", engine::windows_only),
+    ("isolation", engine::windows_only),
 ];
 
 /// What a service says of its container.
 pub(super) fn options(fields: &Fields<'_>, log: &mut Log<'_>) -> Vec<ContainerOption> {
-    let found: Vec<ContainerOption> = KEYS.iter().filter_map(|(key, read)| read(fields.get(key)?, log)).collect();
+    let mut found: Vec<ContainerOption> = KEYS.iter().filter_map(|(key, read)| read(fields.get(key)?, log)).collect();
+    separate_profile(&mut found);
+    found.extend(limits::cpu_scheduling(fields, log));
+    found.extend(fields.get("devices").and_then(cdi_devices));
+    found.extend(health::start_interval(fields, log).map(ContainerOption::StartInterval));
+    peers::check_network_keys(fields, &found, log);
+    if let Some(at) = fields.get("hostname").filter(|_| found.contains(&ContainerOption::HostUts)) {
+        at.error(log, "with 'uts: host' the container has its host's name", "keep one of the two");
+    }
     let sets_network = |option: &ContainerOption| matches!(option, ContainerOption::Sysctls(set) if set.keys().any(|name| name.starts_with("net.")));
     if let Some(at) = fields.get("sysctls")
         && found.contains(&ContainerOption::HostNetwork)
@@ -98,9 +134,12 @@ pub(super) fn options(fields: &Fields<'_>, log: &mut Log<'_>) -> Vec<ContainerOp
 
 /// As whom a process of the host runs, of which nothing else of this can be said.
 pub(super) fn of_process(fields: &Fields<'_>, log: &mut Log<'_>) -> Option<String> {
-    for (key, _) in KEYS.iter().filter(|(key, _)| *key != "user") {
+    if let Some(at) = fields.get("healthcheck").filter(|_| health::start_interval(fields, log).is_some()) {
+        at.warn_once(log, "'start_interval' has no effect on a process, which is checked often at first", "remove it");
+    }
+    for key in KEYS.iter().map(|(key, _)| *key).chain(limits::CPU_KEYS).filter(|key| *key != "user") {
         if let Some(member) = fields.member(key) {
-            let sees = if matches!(*key, "configs" | "secrets") { ", whose files it sees" } else { "" };
+            let sees = if matches!(key, "configs" | "secrets") { ", whose files it sees" } else { "" };
             let what = format!("'{key}' is said of containers, and this service is a process of its host{sees}");
             log.error(member.mark, &member.value.path, what, "remove it, or name an 'image'");
         }
@@ -118,15 +157,27 @@ fn user(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     Some(text.to_string())
 }
 
+/// `user` of a container. Docker takes an empty half for root, as `${UID}:${GID}` leaves it where these are not set.
+fn container_user(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
+    let text = value.text(log, USER)?;
+    match text.split_once(':') {
+        Some(("", group)) if !group.contains(':') => {
+            value.warn_once(log, format!("{} names no user, so the container runs as root", quoted(text)), USER);
+            Some(text.to_string())
+        }
+        Some((_, "")) => Some(text.to_string()),
+        Some(_) | None => user(value, log),
+    }
+}
+
+/// Engines take any name that the kernel does.
 fn hostname(value: &Value<'_>, log: &mut Log<'_>) -> Option<String> {
     let text = value.text(log, HOSTNAME)?;
-    match NodeName::new(text) {
-        Ok(_) => Some(text.to_string()),
-        Err(fault) => {
-            value.error(log, format!("{} is no host's name: {fault}", quoted(text)), HOSTNAME);
-            None
-        }
+    if text.len() > MAX_HOSTNAME {
+        value.error(log, format!("a host name has at most {MAX_HOSTNAME} bytes"), HOSTNAME);
+        return None;
     }
+    Some(text.to_string())
 }
 
 /// A list of texts, each in the one form that it has here. None for an empty one, which says nothing.
@@ -166,13 +217,39 @@ fn group(text: &str) -> Option<String> {
 fn security(text: &str) -> Option<String> {
     let (name, value) = text.split_once(['=', ':']).unwrap_or((text, ""));
     let is_known = match name {
-        "no-new-privileges" => matches!(value, "" | "true" | "false"),
-        "seccomp" => matches!(value, "unconfined" | "builtin"),
+        "no-new-privileges" | "writable-cgroups" => value.is_empty() || is_among(value, BOOLEANS),
+        "seccomp" => matches!(value, "unconfined" | "builtin") || value.starts_with('{'),
         "systempaths" => value == "unconfined",
-        "apparmor" | "label" => !value.is_empty(),
+        // The last two are Podman's.
+        "apparmor" | "label" | "mask" | "unmask" => !value.is_empty(),
         _ => false,
     };
     is_known.then(|| if value.is_empty() { name.to_string() } else { format!("{name}={value}") })
+}
+
+/// Moves a seccomp profile, which replaced its path when the files were read, into an option of its own.
+fn separate_profile(options: &mut Vec<ContainerOption>) {
+    let mut profile = None;
+    options.retain_mut(|option| {
+        let ContainerOption::SecurityOpt(texts) = option else { return true };
+        let found = texts.extract_if(.., |text| text.starts_with("seccomp={")).last();
+        profile = found.and_then(|text| Some(Content(text.split_once('=')?.1.to_string())));
+        !texts.is_empty()
+    });
+    options.extend(profile.map(ContainerOption::SeccompProfile));
+}
+
+fn device_rule(text: &str) -> Option<String> {
+    let is_number = |part: &str| part == "*" || part.parse::<u32>().is_ok();
+    let words: Vec<&str> = text.split(' ').collect();
+    let ["a" | "b" | "c", numbers, access] = words.as_slice() else { return None };
+    let (major, minor) = numbers.split_once(':')?;
+    (is_number(major) && is_number(minor) && is_access(access)).then(|| text.to_string())
+}
+
+/// True for some of the letters `rwm`: read, write, make.
+fn is_access(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| matches!(b, b'r' | b'w' | b'm'))
 }
 
 fn tmpfs(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, String>> {
@@ -266,17 +343,6 @@ fn logging(value: &Value<'_>, log: &mut Log<'_>) -> Option<Logging> {
     (found != Logging::default()).then_some(found)
 }
 
-/// True for the host's own network, false for the usual one.
-fn has_host_network(value: &Value<'_>, log: &mut Log<'_>) -> Option<bool> {
-    let remedy = "write host, or remove it and publish 'ports'";
-    let text = value.text(log, remedy)?;
-    if !matches!(text, "bridge" | "host") {
-        let what = format!("{} is not supported: a replica shares its network with nobody but its host", quoted(text));
-        value.error(log, what, remedy);
-    }
-    Some(text == "host")
-}
-
 /// Refuses what would be another choice than that which is made anyway.
 fn pull_policy(value: &Value<'_>, log: &mut Log<'_>) -> Option<ContainerOption> {
     let remedy = "remove it: an image that a node lacks is pulled; give each version a tag of its own";
@@ -326,12 +392,27 @@ fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
     (!found.is_empty()).then_some(found)
 }
 
+/// The paths among `devices`.
 fn devices(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<HostDevice>> {
-    let mut found = Vec::new();
-    for item in value.list(log, DEVICE)? {
-        found.extend(device(&item, log));
-    }
+    let items = value.list(log, DEVICE)?;
+    let paths = items.iter().filter(|item| cdi_name(item).is_none());
+    let found: Vec<HostDevice> = paths.filter_map(|item| device(item, log)).collect();
     (!found.is_empty()).then_some(found)
+}
+
+/// The names of the Container Device Interface among `devices`.
+fn cdi_devices(value: &Value<'_>) -> Option<ContainerOption> {
+    let Kind::List(items) = &value.node.kind else { return None };
+    let ids: Vec<String> = value.items(items).iter().filter_map(cdi_name).map(ToString::to_string).collect();
+    let request = EngineDevices { driver: Some("cdi".to_string()), ids, ..EngineDevices::default() };
+    (!request.ids.is_empty()).then(|| ContainerOption::EngineDevices(Vec::from([request])))
+}
+
+/// The name in an item of `devices`, if it has the form `VENDOR/CLASS=NAME`.
+fn cdi_name<'t>(item: &Value<'t>) -> Option<&'t str> {
+    let text = item.node.get("source").unwrap_or(item.node).text();
+    let (kind, name) = text.split_once('=')?;
+    (kind.starts_with(char::is_alphabetic) && kind.contains('/') && !name.is_empty()).then_some(text)
 }
 
 fn device(item: &Value<'_>, log: &mut Log<'_>) -> Option<HostDevice> {
@@ -344,9 +425,13 @@ fn device(item: &Value<'_>, log: &mut Log<'_>) -> Option<HostDevice> {
     };
     let [source, target, permissions] = parts.map(|part| part.filter(|part| !part.is_empty()));
     let source = source.unwrap_or_default();
+    // `/dev/sda:r` has no target.
+    let (target, permissions) = match (target, permissions) {
+        (Some(access), None) if is_access(access) => (None, Some(access)),
+        both => both,
+    };
     let (target, permissions) = (target.unwrap_or(source), permissions.unwrap_or("rwm"));
-    let is_good = [source, target].iter().all(|path| path.starts_with('/'))
-        && permissions.bytes().all(|b| matches!(b, b'r' | b'w' | b'm'));
+    let is_good = [source, target].iter().all(|path| path.starts_with('/')) && is_access(permissions);
     if !is_good {
         let text = format!("{source}:{target}:{permissions}");
         item.error(log, format!("{} is no device", quoted(&text)), DEVICE);
@@ -375,18 +460,4 @@ fn score(value: &Value<'_>, log: &mut Log<'_>) -> Option<i16> {
         value.error(log, format!("{} is no score", quoted(text)), SCORE);
     }
     found
-}
-
-/// True if a container is to share with its host. Other containers may be on other nodes.
-fn is_of_host(value: &Value<'_>, log: &mut Log<'_>) -> Option<bool> {
-    let remedy = "write host, or remove it";
-    let text = value.text(log, remedy)?;
-    if text != "host" {
-        value.error(
-            log,
-            format!("{} is not supported: a replica shares with nobody but its host", quoted(text)),
-            remedy,
-        );
-    }
-    Some(text == "host")
 }

@@ -63,14 +63,18 @@ fn file(item: &Value<'_>, folder: &str, text: &str, log: &mut Log<'_>) -> Option
     Some(ContainerFile { target, content: Content(text.to_string()), uid, gid, mode })
 }
 
-/// Permissions. Digits without quotes and without a zero before them are another number to YAML, which nobody means.
+/// Permissions. Digits without quotes and without a leading zero are a decimal number to YAML, as in `mode: 292`.
 fn mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
     let text = value.scalar(log, "permissions", MODE)?;
     let is_octal = text.starts_with('0') || matches!(&value.node.kind, Kind::Scalar(scalar) if !scalar.plain);
     let digits = text.strip_prefix("0o").unwrap_or(text);
-    let found = u32::from_str_radix(digits, 8).ok().filter(|mode| is_octal && *mode <= 0o7777);
-    if found.is_none() {
-        value.wrong(log, "permissions", MODE);
+    let found = u32::from_str_radix(digits, if is_octal { 8 } else { 10 }).ok().filter(|mode| *mode <= 0o7777);
+    match found {
+        Some(mode) if !is_octal => {
+            value.warn_once(log, format!("{text} is a decimal number, and means 0{mode:o}"), MODE)
+        }
+        Some(_) => {}
+        None => value.wrong(log, "permissions", MODE),
     }
     found
 }

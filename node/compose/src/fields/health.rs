@@ -81,6 +81,12 @@ pub(crate) fn compose(value: &Value<'_>, log: &mut Log<'_>) -> Option<HealthChec
     command(test, log).map(|argv| times.check(Probe::Command(argv)))
 }
 
+/// `healthcheck.start_interval` of a service. Docker reads zero as the default.
+pub(super) fn start_interval(service: &Fields<'_>, log: &mut Log<'_>) -> Option<Duration> {
+    let check = Fields::quiet(&schema::HEALTHCHECK, service.get("healthcheck")?)?;
+    duration(check.get("start_interval")?, log).filter(|interval| !interval.is_zero())
+}
+
 /// The program of a test; none for `[NONE]` and for what is wrong.
 fn command(test: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
     let shell = |text: &str| vec!["/bin/sh".into(), "-c".into(), text.to_string()];

@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::model::{
     Affinity, Constraint, DeviceRequest, Further, MAX_DEVICES, Placing, Preemptible, ServiceName, Skew, StackName,
-    Strategy, Toleration, WHOLE, device_kind,
+    Strategy, Toleration, WHOLE, Workload, device_kind,
 };
 
 use super::amounts::bytes;
 use super::deploy::{constraint, is_label, node_attribute};
+use super::gpus::gpus;
 use crate::problem::Log;
 use crate::schema::{self, Fields};
-use crate::tree::Kind;
 use crate::value::{Place, Value, quoted};
 
 /// Rules of one kind that a service may have.
@@ -21,8 +21,6 @@ const MAX_RULES: usize = 16;
 /// Labels over which a service can spread; the score has room for so many.
 const MAX_SPREAD: usize = 3;
 const SPREAD: &str = "write '- spread: node.labels.NAME'";
-const ALL: &str = "all GPUs of a host cannot be reserved: hosts do not have equally many";
-const CAPABILITIES: &str = "write 'capabilities: [gpu]'";
 const MODELS: &str = "write a list of models, as in [T4, A10]";
 
 /// Where what can contradict itself was written.
@@ -37,6 +35,7 @@ pub(crate) struct Places {
 pub(super) fn placing(
     service: &Fields<'_>,
     dunlin: Option<&Fields<'_>>,
+    workload: Option<&mut Workload>,
     places: &mut Places,
     log: &mut Log<'_>,
 ) -> (Placing, Vec<(Constraint, Place)>) {
@@ -51,10 +50,9 @@ pub(super) fn placing(
         placing.spread = fields.get("preferences").map(|v| preferences(v, log)).unwrap_or_default();
     }
     let resources = deploy("resources").and_then(|v| Fields::quiet(&schema::RESOURCES, v));
-    placing.devices.extend(service.get("gpus").map(|v| service_gpus(v, log)).unwrap_or_default());
+    placing.devices = gpus(service, workload, log);
     let reserved = resources.as_ref().and_then(|f| f.get("reservations"));
     if let Some(fields) = reserved.and_then(|v| Fields::quiet(&schema::RESERVATIONS, v)) {
-        placing.devices.extend(fields.get("devices").map(|v| compose_devices(v, log)).unwrap_or_default());
         placing.devices.extend(fields.get("generic_resources").map(|v| generic(v, log)).unwrap_or_default());
     }
     let get = |key: &str| dunlin.and_then(|f| f.get(key));
@@ -94,7 +92,11 @@ fn preemptible(value: &Value<'_>, log: &mut Log<'_>) -> Option<Preemptible> {
 }
 
 /// The items of a list, each read, at most [`MAX_RULES`].
-fn rules<T>(value: &Value<'_>, log: &mut Log<'_>, read: fn(&Value<'_>, &mut Log<'_>) -> Option<T>) -> Vec<T> {
+pub(super) fn rules<T>(
+    value: &Value<'_>,
+    log: &mut Log<'_>,
+    read: fn(&Value<'_>, &mut Log<'_>) -> Option<T>,
+) -> Vec<T> {
     let items = value.list(log, "write a list, one '- ' a line").unwrap_or_default();
     if items.len() > MAX_RULES {
         value.error(log, format!("{} rules; there can be {MAX_RULES}", items.len()), "leave some out");
@@ -232,65 +234,6 @@ fn share(value: &Value<'_>, log: &mut Log<'_>) -> Option<u32> {
 fn models(value: &Value<'_>, log: &mut Log<'_>) -> Vec<String> {
     let items = value.list(log, MODELS).unwrap_or_default();
     items.iter().take(MAX_RULES).filter_map(|item| item.text(log, MODELS)).map(ToString::to_string).collect()
-}
-
-/// `gpus`: the short way to say the same as `deploy.resources.reservations.devices`.
-fn service_gpus(value: &Value<'_>, log: &mut Log<'_>) -> Vec<DeviceRequest> {
-    if !matches!(value.node.kind, Kind::List(_)) {
-        let what = if is_all(value) { ALL } else { "'gpus' is a list" };
-        value.error(log, what, "say how many, as in 'gpus: [{count: 1}]'");
-        return Vec::new();
-    }
-    rules(value, log, |item, log| some_gpus(&Fields::read(&schema::DEVICE, item, log)?, item, log))
-}
-
-/// `deploy.resources.reservations.devices`, as far as it says how many GPUs.
-fn compose_devices(value: &Value<'_>, log: &mut Log<'_>) -> Vec<DeviceRequest> {
-    rules(value, log, |item, log| {
-        let fields = Fields::read(&schema::DEVICE, item, log)?;
-        if fields.get("capabilities").is_none() {
-            item.error(log, "devices without 'capabilities'", CAPABILITIES);
-            return None;
-        }
-        some_gpus(&fields, item, log)
-    })
-}
-
-fn is_all(value: &Value<'_>) -> bool {
-    matches!(&value.node.kind, Kind::Scalar(scalar) if scalar.text == "all")
-}
-
-/// How many GPUs one of Compose's requests for devices asks for.
-fn some_gpus(fields: &Fields<'_>, item: &Value<'_>, log: &mut Log<'_>) -> Option<DeviceRequest> {
-    let capabilities = fields.get("capabilities");
-    if let Some(capabilities) = capabilities {
-        let words = capabilities.list(log, CAPABILITIES)?;
-        if !words.iter().filter_map(|word| word.text(log, CAPABILITIES)).any(|word| word == "gpu") {
-            let remedy = "use x-dunlin.devices for devices of another kind";
-            capabilities.error(log, "only GPUs can be reserved here", remedy);
-            return None;
-        }
-    }
-    if let Some(driver) = fields.get("driver") {
-        let what = "'driver' chooses nothing here: any GPU that a node gives may be taken";
-        let remedy = "name the models that will do with x-dunlin.devices, if need be";
-        log.warn(driver.mark(), &driver.path, what, remedy);
-    }
-    let remedy = "say how many, as in 'count: 1'";
-    let Some(count) = fields.get("count") else {
-        let what = "'count' is not given: 1 GPU is reserved, where Docker would give all of the host";
-        log.warn(capabilities.unwrap_or(item).mark(), &item.path, what, remedy);
-        return Some(gpus(1));
-    };
-    if is_all(count) {
-        count.error(log, ALL, remedy);
-        return None;
-    }
-    count.number(log, 1, MAX_DEVICES as u32).map(gpus)
-}
-
-fn gpus(count: u32) -> DeviceRequest {
-    DeviceRequest { kind: "gpu".into(), models: Vec::new(), count, milli: WHOLE }
 }
 
 /// `deploy.resources.reservations.generic_resources`.

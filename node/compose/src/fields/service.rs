@@ -15,7 +15,7 @@ use super::depends::Order;
 use super::placing::Places;
 use super::ports::{Context, Port, Span, expose, ports, service_range};
 use super::volumes::{self, Declared};
-use super::{deploy, environment, health, job, labels, naming, placing, rollout, schedule, workload};
+use super::{deploy, environment, health, job, labels, limits, naming, placing, rollout, schedule, workload};
 use crate::interpolate::Variables;
 use crate::problem::Log;
 use crate::schema::{self, Fields};
@@ -68,7 +68,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     let environment = fields.get("environment").map(|v| environment::environment(v, given, &told, log));
     let deploy_fields = fields.get("deploy").and_then(|v| Fields::quiet(&schema::DEPLOY, v));
     let mut places = Places::default();
-    let (mut placing, more) = placing::placing(&fields, dunlin_fields.as_ref(), &mut places, log);
+    let (mut placing, more) = placing::placing(&fields, dunlin_fields.as_ref(), workload.as_mut(), &mut places, log);
     let cron = dunlin_fields.as_ref().and_then(|f| f.get("schedule")).map(|v| schedule::schedule(v, log));
     let mut deploy = deploy::deploy(&fields, cron, order.is_awaited_to_end(member.name), log);
     job::job(&fields, deploy_fields.as_ref(), dunlin_fields.as_ref(), &mut deploy, log);
@@ -108,6 +108,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     if !is_short(&spec, member, log) {
         return None;
     }
+    limits::check_against_limits(&fields, &spec, log);
     let service = Service { mode: deploy.mode, spec };
     lone(dunlin_fields.as_ref(), &service, &rollout, log);
     beside_itself(deploy_fields.as_ref(), &service, &rollout, log);
@@ -186,6 +187,10 @@ fn lone(fields: Option<&Fields<'_>>, service: &Service, rollout: &RolloutPolicy,
     }
     if matches!(&service.spec.workload, Workload::Docker(image) if image.options.contains(&ContainerOption::HostPid)) {
         let what = "what sees its host's processes cannot be told from these, so that its guard could not end it";
+        partition.error(log, what, "remove 'pid', or this key");
+    }
+    if service.spec.workload.options().iter().any(|option| matches!(option, ContainerOption::PidOf(_))) {
+        let what = "a guard cannot end a container that shares the PID namespace of another";
         partition.error(log, what, "remove 'pid', or this key");
     }
 }

@@ -140,7 +140,7 @@ fn is_digest(text: &str) -> bool {
 }
 
 /// A command as a list: a text is split as Compose does it, and no shell is involved.
-fn argv(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option<Vec<String>> {
+pub(super) fn argv(value: &Value<'_>, is_container: bool, log: &mut Log<'_>) -> Option<Vec<String>> {
     match &value.node.kind {
         Kind::Map(_) => {
             value.wrong(log, "a text or a list", COMMAND);

@@ -1,6 +1,7 @@
 //! `configs` and `secrets`: what they say, put beside each place at which a service takes one.
 //!
-//! It comes from a file, from a variable or from the Compose file itself, and never into a message.
+//! It comes from a file, from a variable, from the Compose file itself or from `dunlin secret create`, and never goes
+//! into a message.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -9,6 +10,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::{Files, Format, Unreadable, merge};
+use crate::external::{ExternalKind, is_external_name};
 use crate::interpolate::Variables;
 use crate::problem::Log;
 use crate::schema::{
@@ -52,7 +54,7 @@ const SECRET: Table = Table {
 };
 
 /// Leaves of a declaration only where its text is: in a `file`, in `content` itself, or in a variable of the `environment` that is not
-/// set. Nothing if it is wrong; the log says why.
+/// set, or in the file of an `external` one. Nothing if it is wrong; the log says why.
 pub(super) fn settle(key: &str, entry: &mut Entry, variables: Variables<'_>, log: &mut Log<'_>) {
     let origin = origin(key, entry, variables, log);
     entry.value.kind = Kind::Map(origin.into_iter().collect());
@@ -70,8 +72,15 @@ fn origin(key: &str, entry: &Entry, variables: Variables<'_>, log: &mut Log<'_>)
     if let Some(external) = fields.get("external")
         && (matches!(external.node.kind, Kind::Map(_)) || external.boolean(log)?)
     {
-        external.error(log, "Docker Swarm would keep it, and there is none here", "name the 'file' that has it");
-        return None;
+        let stated = [external.node.get("name"), fields.get("name").map(|name| name.node)];
+        let name = stated.into_iter().flatten().map(Node::text).find(|name| !name.is_empty()).unwrap_or(&entry.key);
+        if !is_external_name(name) {
+            let what = format!("{} cannot name a {}", quoted(name), kind_of(key).as_str());
+            external.error(log, what, "write letters, digits, '_', '.' and '-'");
+            return None;
+        }
+        let path = format!("{}/{name}", kind_of(key).folder(variables));
+        return Some(merge::pair("external".to_string(), Some(path), external.mark()));
     }
     let mut origins = ["file", "environment", "content"].into_iter().filter_map(|key| fields.member(key));
     let Some(origin) = origins.next() else {
@@ -85,6 +94,10 @@ fn origin(key: &str, entry: &Entry, variables: Variables<'_>, log: &mut Log<'_>)
     let value = if origin.name == "environment" { variables(text) } else { None };
     let (name, text) = value.as_deref().map_or((origin.name, text), |value| ("content", value));
     Some(merge::pair(name.to_string(), Some(text.to_string()), origin.value.mark()))
+}
+
+fn kind_of(key: &str) -> ExternalKind {
+    if key == "configs" { ExternalKind::Config } else { ExternalKind::Secret }
 }
 
 impl Files<'_> {
@@ -123,9 +136,17 @@ impl Files<'_> {
                 self.held.charge(Cost::of_value(text)).map_err(|what| at.error(log, what, TOO_MUCH)).ok()?;
                 Some(text.to_string())
             }
-            "file" => {
-                let file = text.to_string();
-                let found = self.ask(&file, Format::Plain).and_then(|text| text.ok_or_else(Unreadable::missing));
+            "file" | "external" => {
+                let (file, is_external) = (text.to_string(), origin.key == "external");
+                let found = self.ask(&file, Format::Plain);
+                // A plan or a simulation does without the value. Whoever deploys is refused, by the key.
+                if is_external && matches!(found, Ok(None)) {
+                    let (kind, name) = (kind_of(key), file.rsplit('/').next().unwrap_or_default());
+                    let what = format!("the external {} {name} has no value on this machine", kind.as_str());
+                    log.warn(mark, &path, what, format!("run: {}", kind.create_command(name)));
+                    return None;
+                }
+                let found = found.and_then(|text| text.ok_or_else(Unreadable::missing));
                 let refuse = |why: Unreadable| log.error(mark, &path, format!("{file}: {}", why.what), TEXT);
                 let text = found.map_err(refuse).ok()?;
                 self.charge(Cost::of_value(&text), at, log)?;

@@ -16,6 +16,7 @@ mod include;
 mod listed;
 mod merge;
 mod proxy;
+mod seccomp;
 mod texts;
 
 use alloc::collections::BTreeMap;
@@ -147,6 +148,7 @@ pub(crate) fn read(
     for service in &mut services {
         canonical::canonicalize(&mut service.value);
         files.fill(service, log);
+        files.read_profiles(service, log);
     }
     if let Some(proxies) = beside.proxies {
         files.add_proxies(proxies, &mut services, log);
@@ -326,6 +328,7 @@ impl Files<'_> {
         for entry in keys {
             match entry.key.as_str() {
                 "env_file" | "label_file" => rebase(&mut entry.value, &from_here),
+                "security_opt" => seccomp::rebase_profiles(&mut entry.value, &from_here),
                 "volumes" => binds::resolve(&mut entry.value, &whole, &mut self.paths),
                 _ => {}
             }

@@ -46,8 +46,6 @@ fn what_cannot_be_had_is_refused_without_its_text() {
         ("secrets: [db]", "", "x/f:4:15: services.s.secrets[0]: the file declares no secret \"db\""),
         ("configs: [a]", "configs: {a: {file: gone}}", "x/f:5:21: configs.a.file: x/gone: there is no such file"),
         ("configs: [a]", "configs: {a: {file: binary}}", "x/f:5:21: configs.a.file: x/binary: stream did not contain"),
-        ("secrets: [a]", "secrets: {a: {external: true}}", "x/f:5:25: secrets.a.external: Docker Swarm would keep it"),
-        ("secrets: [a]", "secrets: {a: {external: {name: b}}}", "x/f:5:25: secrets.a.external: Docker Swarm"),
         ("secrets: [a]", "secrets: {a: {}}", "x/f:5:11: secrets.a: nothing says what is in it"),
         ("secrets: [a]", "secrets: {a: hunter2}", "x/f:5:11: secrets.a: nothing says what is in it"),
         (
@@ -58,9 +56,9 @@ fn what_cannot_be_had_is_refused_without_its_text() {
         ("secrets: [{target: b}]", of_tag, "x/f:4:15: services.s.secrets[0]: 'source' is missing"),
         ("secrets: [{source: a, target: /b/}]", of_tag, "x/f:4:15: services.s.secrets[0]: \"/b/\" is no place"),
         (
-            "secrets: [{source: a, mode: 440}]",
+            "secrets: [{source: a, mode: 0999}]",
             of_tag,
-            "x/f:4:33: services.s.secrets[0].mode: expected permissions, found the number 440",
+            "x/f:4:33: services.s.secrets[0].mode: expected permissions, found the number 0999",
         ),
         (
             "secrets: [{source: a, target: /d}]\n    volumes: ['/y:/d']",

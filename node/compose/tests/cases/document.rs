@@ -4,12 +4,7 @@ use super::*;
 
 #[test]
 fn every_refused_key_is_refused_by_name_and_place() {
-    let service = "blkio_config cgroup cgroup_parent cpu_count cpu_percent \
-        cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares credential_spec \
-        device_cgroup_rules dns dns_opt dns_search domainname isolation \
-        mac_address mem_swappiness memswap_limit models \
-        oom_kill_disable post_start pre_stop provider \
-        pull_refresh_after runtime storage_opt use_api_socket userns_mode uts volumes_from";
+    let service = "models provider pull_refresh_after";
     for key in service.split_whitespace() {
         let text = wrap(&format!("image: i\n{key}: [a]"));
         let problems = read(&text).expect_err(key);
@@ -89,11 +84,11 @@ fn lines_in_brackets_and_quotes_begin_anywhere() {
 
 #[test]
 fn all_problems_come_sorted() {
-    let text = "services:\n  b:\n    dns: []\n    image: 5\n  a:\n    restart: x\n    runtime: r\nmodels: {}\n";
+    let text = "services:\n  b:\n    provider: []\n    image: 5\n  a:\n    restart: x\n    runtime: r\nmodels: {}\n";
     check_text(
         text,
         &[
-            "3:5: services.b.dns",
+            "3:5: services.b.provider",
             "4:12: services.b.image",
             "5:3: services.a: the",
             "6:14: services.a.restart",
@@ -143,8 +138,8 @@ fn anchors_and_merges() {
         matches!(&by_name["t"].spec.workload, Workload::Docker(i) if i.image == "i" && argv(by_name["t"]) == ["c"])
     );
     good("x-base: &base {image: i}\nservices:\n  s:\n    !!merge <<: *base\n");
-    let wrong = "x-b: &b\n  image: i\n  runtime: r\nservices:\n  s: *b\n  t: *b\n";
-    check_text(wrong, &["3:3: services.s.runtime: the choice of a container runtime"]);
+    let wrong = "x-b: &b\n  image: i\n  models: m\nservices:\n  s: *b\n  t: *b\n";
+    check_text(wrong, &["3:3: services.s.models: models are not supported"]);
     check_text("services:\n  s:\n    <<: 5\n    image: i\n", &["3:5: services.s: '<<' merges mappings"]);
     check_text("services: &a\n  s: *a\n", &["2:6: services.s: an alias is used inside its own anchor"]);
 }

@@ -316,7 +316,7 @@ fn what_cannot_be_included() {
 
 #[test]
 fn profiles_choose_services() {
-    let text = "services:\n  a: {image: a}\n  b: {image: b, profiles: [x], env_file: gone, runtime: r}\n  \
+    let text = "services:\n  a: {image: a}\n  b: {image: b, profiles: [x], env_file: gone, models: m}\n  \
                 c: {image: c, profiles: [y, z]}\n  d: {extends: c, image: d, profiles: [w]}\n";
     let names = |active: Option<&str>| {
         let found = read_with(&[("f", text)], &|name| active.filter(|_| name == "COMPOSE_PROFILES").map(Into::into));
@@ -328,8 +328,8 @@ fn profiles_choose_services() {
     assert_eq!(names(Some("")), "a");
     assert_eq!(names(Some("y")), "acd");
     assert_eq!(names(Some("other, w")), "ad");
-    assert_eq!(names(Some("x")), "services.b.env_file services.b.runtime ");
-    assert_eq!(names(Some("*")), "services.b.env_file services.b.runtime ");
+    assert_eq!(names(Some("x")), "services.b.env_file services.b.models ");
+    assert_eq!(names(Some("*")), "services.b.env_file services.b.models ");
     let idle = "services:\n  a: {image: a, profiles: [x]}\n";
     refused(&[("f", idle)], &["f:2:3: services: each service has profiles, and none of these is active"]);
     for (profiles, problem) in [

@@ -122,19 +122,7 @@ fn where_replicas_should_be() {
             "deploy: {placement: {preferences: [spread: rack]}}",
             &["4:48: services.s.deploy.placement.preferences[0].spread: \"rack\" is no label"],
         ),
-        (
-            "deploy: {resources: {reservations: {devices: [{capabilities: [tpu]}]}}}",
-            &["4:66: services.s.deploy.resources.reservations.devices[0].capabilities: only GPUs"],
-        ),
-        (
-            "deploy: {resources: {reservations: {devices: [{count: all, capabilities: [gpu]}]}}}",
-            &["4:59: services.s.deploy.resources.reservations.devices[0].count: all GPUs of a host cannot be reserved"],
-        ),
-        ("gpus: all", &["4:11: services.s.gpus: all GPUs of a host cannot be reserved"]),
-        ("gpus: 2", &["4:11: services.s.gpus: 'gpus' is a list"]),
-        ("gpus: [{count: all}]", &["4:20: services.s.gpus[0].count: all GPUs of a host cannot be reserved"]),
-        ("gpus: [{capabilities: [tpu]}]", &["4:27: services.s.gpus[0].capabilities: only GPUs"]),
-        ("gpus: [{device_ids: ['0'], count: 1}]", &["4:13: services.s.gpus[0].device_ids: the node chooses"]),
+        ("gpus: 2", &["4:11: services.s.gpus: expected all or a list"]),
     ]);
     let short = image("gpus: [{count: 2}, {driver: nvidia}]").spec;
     assert_eq!(short.placing.devices.iter().map(|asked| asked.count).collect::<Vec<_>>(), [2, 1]);

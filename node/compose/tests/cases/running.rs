@@ -137,7 +137,7 @@ fn refused_health_checks() {
         ),
         ("healthcheck: {test: x, retries: many}", &["4:37: services.s.healthcheck.retries: expected a whole number"]),
         ("healthcheck: {disable: maybe}", &["4:28: services.s.healthcheck.disable: expected a boolean"]),
-        ("healthcheck: {test: x, start_interval: 1s}", &["4:28: services.s.healthcheck.start_interval: another"]),
+        ("healthcheck: {test: x, start_interval: 1}", &["4:44: services.s.healthcheck.start_interval: expected"]),
         ("x-dunlin: {healthcheck: {tcp: {}}}", &["4:35: services.s.x-dunlin.healthcheck.tcp: the check needs a port"]),
         (
             "x-dunlin: {healthcheck: {}}",

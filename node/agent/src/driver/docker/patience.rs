@@ -24,7 +24,11 @@ impl Engine {
         self.while_engine_answers(CALL, request(docker.clone().with_timeout(LONG_CALL))).await
     }
 
-    async fn while_engine_answers<T>(&self, at_least: Duration, request: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    async fn while_engine_answers<T>(
+        &self,
+        at_least: Duration,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let gone = async {
             sleep(at_least).await;
             while self.client().is_ok() {
