@@ -238,7 +238,7 @@ pub(crate) fn read(text: &str, file: u32, held: &mut Held, log: &mut Log<'_>) ->
     }
     if let Err(Some(Unread { mark, path, what })) = &found {
         let what = format!("this is not valid YAML: {what}");
-        log.error(*mark, path, what, "look at indentation, quotes and colons here and on the line above");
+        log.error(*mark, path, what, syntax_remedy(text, mark.line));
     }
     found.ok()
 }
@@ -268,6 +268,15 @@ fn build(
         roots.push(Node { mark: Mark::start(file), kind: Kind::Scalar(Scalar { text: String::new(), plain: true }) });
     }
     Ok(roots.into_iter().map(|mut root| Document { resets: Resets::extract(&mut root, &tagged), root }).collect())
+}
+
+/// What to do about a syntax error in a line. Text copied from a web page can have spaces that YAML does not know.
+fn syntax_remedy(text: &str, line: u32) -> String {
+    let mut nearby = text.lines().zip(1..=line).filter(|(_, number)| line - number <= 1);
+    nearby.find(|(text, _)| text.contains('\u{a0}')).map_or_else(
+        || "look at indentation, quotes and colons here and on the line above".to_string(),
+        |(_, number)| format!("replace the non-breaking space (U+00A0) in line {number} with a plain one"),
+    )
 }
 
 /// The number of a text's last line; a lone carriage return ends a line, too (YAML 1.2, section 5.4).

@@ -1,6 +1,6 @@
-//! `container_name`: no container has that name in DNS, which matters only if the file uses it as a host.
+//! `container_name` and `hostname` do not resolve in DNS, which matters only if the file uses one as a host.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
@@ -14,24 +14,35 @@ const SEARCHED: [&str; 6] = ["command", "configs", "entrypoint", "environment", 
 const HOST_WORDS: [&str; 10] =
     ["addr", "broker", "endpoint", "host", "nodes", "seed", "server", "upstream", "uri", "url"];
 
-/// Warns about each `container_name` by which the file tries to reach a service.
+/// Warns about each `container_name` and `hostname` by which the file tries to reach a service.
 pub(crate) fn check_container_names(services: &Value<'_>, log: &mut Log<'_>) {
     let services = services.node.entries();
-    let mut hosts = BTreeSet::new();
-    for entry in services.iter().flat_map(|service| service.value.entries()) {
-        if SEARCHED.contains(&entry.key.as_str()) {
-            collect_hosts(&entry.value, "", &mut hosts);
+    // Each host with the services that mention it.
+    let mut hosts: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+    for service in services {
+        let mut mentioned = BTreeSet::new();
+        for entry in service.value.entries().iter().filter(|entry| SEARCHED.contains(&entry.key.as_str())) {
+            collect_hosts(&entry.value, "", &mut mentioned);
+        }
+        for host in mentioned {
+            hosts.entry(host).or_default().insert(&service.key);
         }
     }
     for service in services {
         hosts.remove(&service.key.to_ascii_lowercase());
     }
     for service in services {
-        let Some(node) = service.value.get("container_name") else { continue };
-        let at = Value::new(format!("services.{}.container_name", service.key), node);
-        if let Some(name) = at.text(log, "write a name").filter(|name| hosts.contains(&name.to_ascii_lowercase())) {
-            let what = format!("the file uses {} as a host, but only service names resolve", quoted(name));
-            log.warn(at.mark(), &at.path, what, format!("write '{}' there", service.key));
+        for key in ["container_name", "hostname"] {
+            let Some(node) = service.value.get(key) else { continue };
+            let at = Value::new(format!("services.{}.{key}", service.key), node);
+            let Some(name) = at.text(log, "write a name") else { continue };
+            // A container finds itself by its own `hostname`.
+            let is_asked = |users: &BTreeSet<&str>| key != "hostname" || users.iter().any(|user| *user != service.key);
+            if hosts.get(&name.to_ascii_lowercase()).is_some_and(is_asked) {
+                hosts.remove(&name.to_ascii_lowercase());
+                let what = format!("the file uses {} as a host, but only service names resolve", quoted(name));
+                log.warn(at.mark(), &at.path, what, format!("write '{}' there", service.key));
+            }
         }
     }
 }

@@ -240,7 +240,7 @@ impl Files<'_> {
         let mut names = Vec::new();
         for item in at.list(log, PROFILES).unwrap_or_default() {
             match item.text(log, PROFILES) {
-                Some(name) if name.is_empty() || name.contains(',') => {
+                Some(name) if name.contains(',') => {
                     item.error(log, format!("{} cannot name a profile", quoted(name)), PROFILES);
                 }
                 name => names.extend(name),

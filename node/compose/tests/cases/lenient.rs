@@ -15,6 +15,7 @@ fn other_spelling_means_the_same_without_warning() {
         ("expose: [3306, '53/udp', 3000-3001, '80:80']", ""),
         ("develop: {watch: [{path: ., action: rebuild}]}", ""),
         ("platform: ''\nworking_dir: ''\nrestart: ${EMPTY}\nstop_signal: ''\nuser: ''\nhostname: ''", ""),
+        ("profiles: ['${EMPTY}']", ""),
         ("platform: linux", ""),
         ("platform: amd64", "platform: linux/amd64"),
         ("platform: linux/arm/v7", "deploy: {placement: {constraints: [node.platform.arch == arm]}}"),

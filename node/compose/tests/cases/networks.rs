@@ -82,3 +82,13 @@ fn container_name_gets_warning_only_if_used_as_host() {
     }
     assert_eq!(image("container_name: my-db"), image(""));
 }
+
+#[test]
+fn hostname_gets_warning_only_if_another_service_uses_it() {
+    let of = |own: &str, other: &str| {
+        warnings(&format!("services:\n  db: {{image: i, hostname: pg, {own}}}\n  s: {{image: i, {other}}}"))
+    };
+    let asks = "environment: [DB_HOST=pg]";
+    assert_eq!(of(asks, ""), [""; 0]);
+    assert_eq!(of("", asks), ["services.db.hostname: the file uses \"pg\" as a host, but only service names resolve"]);
+}

@@ -84,6 +84,12 @@ fn env_file_in_other_encoding_is_refused_with_line_and_remedy() {
     }
 }
 
+#[test]
+fn non_breaking_space_is_named_as_cause_of_syntax_error() {
+    let problems = read("name:\u{a0}shop\nservices: {}").expect_err("no YAML");
+    assert_eq!(problems[0].remedy, "replace the non-breaking space (U+00A0) in line 1 with a plain one");
+}
+
 /// The environments of a container `web` with these variables and of a process `job`.
 fn with_proxies(except: &str, environment: &str) -> [Vec<String>; 2] {
     let (http, zone) = ("http://proxy".to_owned(), "dunlin.internal".to_owned());

@@ -23,7 +23,7 @@ pub(super) struct Location {
     pub(super) folder: Option<PathBuf>,
     /// The variables of its `.env` files.
     pub(super) variables: BTreeMap<String, String>,
-    /// A line that names the files, if the user could not tell them from the command and the current folder.
+    /// What to tell about the choice of files, if the user could not tell it from the command and the current folder.
     pub(super) notice: Option<String>,
 }
 
@@ -52,11 +52,16 @@ pub(super) fn locate(
     let mut variables =
         if uses_dotenv { read_dotenv(&start, environment)? } else { read_env_files(&env_files, environment)? };
     let known = |key: &str| environment(key).or_else(|| variables.get(key).cloned());
-    let (files, notice) = if typed.is_empty() { find_files(&start, here, &known)? } else { (typed.to_vec(), None) };
+    let (files, mut notice) = if typed.is_empty() { find_files(&start, here, &known)? } else { (typed.to_vec(), None) };
     let folder = folder_of(&files);
     // The project may lie elsewhere than where the search began. Its own `.env` then adds what is not set yet.
     if let Some(folder) = folder.as_deref().filter(|folder| uses_dotenv && *folder != start) {
         let mut own = read_dotenv(folder, &known)?;
+        // Docker Compose ignores it too, but it is what keeps a developer's override file out of production.
+        if own.contains_key("COMPOSE_FILE") && known("COMPOSE_FILE").is_none() {
+            let ignored = format!("\nwarning: COMPOSE_FILE in {}/.env counts only in that folder", folder.display());
+            notice = notice.map(|notice| notice + &ignored);
+        }
         own.append(&mut variables);
         variables = own;
     }
@@ -185,6 +190,14 @@ mod tests {
         assert_eq!(found.folder.as_deref(), Some(dir.path()));
         assert_eq!((found.variables["A"].as_str(), found.variables["B"].as_str()), ("here", "top"));
         assert!(found.notice.is_some_and(|notice| notice.ends_with("compose.yaml")));
+    }
+
+    #[test]
+    fn compose_file_variable_of_parent_folder_is_ignored_with_warning() {
+        let dir = folder_with(&[("compose.yaml", ""), (".env", "COMPOSE_FILE=prod.yaml"), ("x/other", "")]);
+        let found = located(&dir.path().join("x"), &[]);
+        assert_eq!(found.files, paths(&dir, &["compose.yaml"]));
+        assert!(found.notice.is_some_and(|notice| notice.contains("warning: COMPOSE_FILE in")));
     }
 
     #[test]
