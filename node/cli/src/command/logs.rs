@@ -1,7 +1,9 @@
 //! `dunlin logs`: the output of services' replicas, each line marked when there are several.
 
+mod marker;
+
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{Read as _, Write as _};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
@@ -15,9 +17,12 @@ use crate::args::Logs;
 use crate::client::{Client, Streaming};
 use crate::failure::{Failure, Kind};
 use crate::render;
+use marker::Marker;
 
-/// Lines that wait for a slow terminal before the reader waits too.
-const BACKLOG: usize = 1_024;
+/// Pieces of output that wait for a slow terminal before the reader waits too.
+const BACKLOG: usize = 64;
+/// Bytes that are read at a time.
+const PIECE: usize = 16 * 1024;
 /// Outputs that are read at a time, unless they are followed: then none has an end for which others could wait.
 const AT_ONCE: usize = 64;
 /// Outputs that are followed at a time: each takes one of the readers that an agent has for everybody.
@@ -30,7 +35,7 @@ const WAITS: &str = "-";
 /// What readers say. Why an output cannot be read comes with the mark of its replica.
 #[derive(Debug)]
 enum Said {
-    Line(String),
+    Output(Vec<u8>),
     /// It is tried again.
     Retried(String, Failure),
     Failed(String, Failure),
@@ -69,7 +74,7 @@ pub(super) fn run(client: &Client, args: &Logs) -> Done {
     let mut code = ExitCode::SUCCESS;
     for said in read_all(client, outputs, args.follow) {
         match said {
-            Said::Line(line) => render::print_line(&line)?,
+            Said::Output(bytes) => render::print(&bytes)?,
             Said::Retried(mark, failure) => tell(&mark, &failure),
             Said::Failed(mark, failure) => {
                 tell(&mark, &failure);
@@ -241,20 +246,24 @@ impl Output {
         }
     }
 
-    /// Passes on line by line; false once nobody prints them any more.
-    fn pass_on(&mut self, stream: Streaming, lines: &mpsc::SyncSender<Said>) -> Result<bool, Failure> {
-        let (mut stream, mut line) = (BufReader::new(stream), Vec::new());
+    /// Passes on the output as it comes; false once nobody prints it any more.
+    fn pass_on(&mut self, mut stream: Streaming, lines: &mpsc::SyncSender<Said>) -> Result<bool, Failure> {
+        let (mut marker, mut piece) = (Marker::new(&self.mark), vec![0; PIECE]);
+        let send = |bytes: Vec<u8>| bytes.is_empty() || lines.send(Said::Output(bytes)).is_ok();
         loop {
-            line.clear();
-            let read = stream.read_until(b'\n', &mut line);
-            let n = read.map_err(|e| Failure::failed(format!("logs ended early: {e}")))?;
-            if n == 0 {
-                return Ok(true);
-            }
-            self.read += n as u64;
-            let text = String::from_utf8_lossy(line.trim_ascii_end());
-            if lines.send(Said::Line(format!("{}{text}", self.mark))).is_err() {
-                return Ok(false);
+            match stream.read(&mut piece) {
+                Ok(0) => return Ok(send(marker.finish())),
+                Ok(count) => {
+                    self.read += count as u64;
+                    if !send(marker.push(&piece[..count])) {
+                        return Ok(false);
+                    }
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    send(marker.finish());
+                    return Err(Failure::failed(format!("logs ended early: {error}")));
+                }
             }
         }
     }
@@ -284,6 +293,7 @@ impl Output {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead as _, BufReader};
     use std::os::unix::net::UnixListener;
 
     use super::*;
@@ -313,7 +323,10 @@ mod tests {
             write!(stream, "HTTP/1.1 {head}\r\n\r\n{body}").expect("an answer");
             open.push(stream);
         }
-        let mut told = [said.recv(), said.recv()].map(|said| format!("{:?}", said.expect("both are told")));
+        let mut told = [said.recv(), said.recv()].map(|said| match said.expect("both are told") {
+            Said::Output(bytes) => String::from_utf8(bytes).expect("text"),
+            other => format!("{other:?}"),
+        });
         told.sort();
         assert!(told[0].contains("1 | listening"), "{told:?}");
         assert!(told[1].contains("0 | ") && told[1].contains("it is gone"), "{told:?}");
@@ -338,11 +351,11 @@ mod tests {
         let lines: Vec<String> = read_all(&Client::new(&dir), vec![output("s/a.1", "")], true)
             .iter()
             .map(|said| match said {
-                Said::Line(line) => line,
+                Said::Output(bytes) => String::from_utf8(bytes).expect("text"),
                 other => panic!("{other:?}"),
             })
             .collect();
-        assert_eq!(lines, ["one", "two"]);
+        assert_eq!(lines, ["one\n", "two\n"]);
         std::fs::remove_dir_all(&dir).expect("it was made");
     }
 
