@@ -4,6 +4,8 @@
 //! torn commits are rolled back at the next open). Values carry a checksum of their own, so that a rotten one is skipped
 //! by name and costs one record, which peers will give again. The core's loop never waits for an fsync.
 
+mod header;
+
 use std::fmt;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -71,6 +73,14 @@ pub enum DiskError {
         /// Its format.
         found: u64,
     },
+    /// Another version of redb wrote the file, in a format that this one cannot read.
+    #[error("{} has redb's file format {found}, and this dunlin reads {}; use the {} dunlin that wrote it", .path.display(), header::READABLE, if *.found > header::READABLE { "newer" } else { "older" })]
+    OtherFileFormat {
+        /// The file.
+        path: PathBuf,
+        /// Its format.
+        found: u8,
+    },
     /// The file is not what was written.
     #[error("{} is damaged: {detail}; move it away and join again with --join and a token; the only node of a cluster needs its backup", .path.display())]
     Damaged {
@@ -107,8 +117,11 @@ impl DiskError {
                 detail: "another process has it open".into(),
                 remedy: "stop that one, or choose another --data-dir",
             },
-            redb::Error::UpgradeRequired(version) => Self::Newer { path, found: u64::from(*version) },
-            other => Self::Damaged { path, detail: other.to_string() },
+            // redb calls a newer format corrupt, and a flipped bit in its number an older format.
+            other => match header::file_format(&path) {
+                Some(found) if found != header::READABLE => Self::OtherFileFormat { path, found },
+                Some(_) | None => Self::Damaged { path, detail: other.to_string() },
+            },
         }
     }
 }

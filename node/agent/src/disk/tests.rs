@@ -222,3 +222,20 @@ fn kill_9_at_any_moment_loses_nothing_that_was_confirmed() {
     }
     assert!(confirmed > 0, "the child never confirmed anything");
 }
+
+#[test]
+fn other_file_formats_of_redb_are_told_from_damage() {
+    let data = tempfile::tempdir().unwrap();
+    let path = data.path().join(FILE);
+    drop(open_at(data.path()).unwrap());
+    assert_eq!(header::file_format(&path), Some(header::READABLE));
+    let mut bytes = std::fs::read(&path).unwrap();
+    for (formats, expected) in
+        [([4, 4], "newer dunlin"), ([2, 2], "older dunlin"), ([2, 3], "damaged"), ([3, 7], "damaged")]
+    {
+        header::OFFSETS.into_iter().zip(formats).for_each(|(offset, format)| bytes[offset] = format);
+        std::fs::write(&path, &bytes).unwrap();
+        let error = open_at(data.path()).unwrap_err().to_string();
+        assert!(error.contains(expected), "{formats:?}: {error}");
+    }
+}

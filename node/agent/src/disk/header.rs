@@ -1,0 +1,19 @@
+//! Reads the number of the file format from the header of a redb file. redb's errors do not tell it reliably.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+/// The file format that the redb of this build reads and writes.
+pub(super) const READABLE: u8 = 3;
+const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
+/// Each of the header's two commit slots begins with the number.
+pub(super) const OFFSETS: [usize; 2] = [64, 192];
+
+/// None if the file is no redb file, or its two copies of the number differ or are wiped.
+pub(super) fn file_format(path: &Path) -> Option<u8> {
+    let mut header = [0; 256];
+    File::open(path).ok()?.read_exact(&mut header).ok()?;
+    let [first, second] = OFFSETS.map(|offset| header[offset]);
+    (header.starts_with(MAGIC) && first == second && first != 0).then_some(first)
+}
