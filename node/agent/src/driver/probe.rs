@@ -24,6 +24,10 @@ use crate::keep::reap::signal_group;
 
 /// A status line is shorter than this.
 const MAX_STATUS_LINE: usize = 1024;
+/// An HTTP answer is read up to this size. A guess: larger than any page.
+const MAX_ANSWER: usize = 16 << 20;
+/// An HTTP answer counts as complete after this silence: its server may ignore `Connection: close`. A guess.
+const ANSWER_PAUSE: Duration = Duration::from_secs(1);
 /// What is kept of a command's output, to say what went wrong.
 const MAX_OUTPUT: usize = 4096;
 /// A reason is one line of at most so many characters.
@@ -45,7 +49,7 @@ pub(super) struct Target {
 /// Tries once.
 pub(super) async fn run(probe: &Probe, target: &Target, patience: Duration) -> ProbeOutcome {
     let tried = match probe {
-        Probe::Http { port, path } => timeout(patience, http(target, port, path)).await,
+        Probe::Http { port, path } => timeout(patience, http(target, port, path, patience)).await,
         Probe::Tcp { port } => timeout(patience, tcp(target, port)).await,
         Probe::Command(argv) => command(argv, target, patience).await,
     };
@@ -69,7 +73,7 @@ async fn tcp(target: &Target, port: &str) -> Result<(), String> {
     connect(target, port).await.map(drop)
 }
 
-async fn http(target: &Target, port: &str, path: &str) -> Result<(), String> {
+async fn http(target: &Target, port: &str, path: &str, patience: Duration) -> Result<(), String> {
     let (mut stream, address) = connect(target, port).await?;
     let broken = |error: std::io::Error| format!("{address}{path}: {error}");
     let request = format!(
@@ -85,10 +89,30 @@ async fn http(target: &Target, port: &str, path: &str) -> Result<(), String> {
         }
         line.extend_from_slice(piece.get(..count).unwrap_or_default());
     }
+    // The verdict does not wait for the body.
+    tokio::spawn(timeout(patience, read_rest_and_close(stream)));
     match status_code(&line) {
         Some(200..400) => Ok(()),
         Some(code) => Err(format!("{address}{path} answered {code}")),
         None => Err(format!("{address}{path} did not answer in HTTP")),
+    }
+}
+
+/// Reads an answer to its end, so that the server sees no broken pipe, and leaves no TIME_WAIT at the server's port.
+///
+/// The side that closes first keeps TIME_WAIT for a minute, and a server without `SO_REUSEADDR` cannot restart meanwhile.
+/// A reset after the server's close prevents that. A server that has not closed gets an ordinary close.
+async fn read_rest_and_close(mut stream: TcpStream) {
+    let (mut piece, mut left) = (vec![0; 16 * 1024], MAX_ANSWER);
+    while left > 0 {
+        match timeout(ANSWER_PAUSE, stream.read(&mut piece)).await {
+            Ok(Ok(0)) => {
+                let _best_effort = stream.set_zero_linger();
+                return;
+            }
+            Ok(Ok(count)) => left = left.saturating_sub(count),
+            Ok(Err(_)) | Err(_) => return,
+        }
     }
 }
 
@@ -225,7 +249,8 @@ pub(super) fn one_line(text: &str) -> String {
 mod tests {
     use super::*;
     use dunlin_gossip::model::Protocol;
-    use tokio::net::TcpListener;
+    use dunlin_test_host::wait::until_true;
+    use tokio::net::{TcpListener, TcpSocket};
 
     const SOON: Duration = Duration::from_secs(10);
 
@@ -276,6 +301,31 @@ mod tests {
         assert!(failed_with(&get(b"HTTP/1.1 503 Down\r\n").await, "503"));
         assert!(failed_with(&get(b"SSH-2.0-x\r\n").await, "did not answer in HTTP"));
         assert!(failed_with(&get(b"").await, "did not answer in HTTP"));
+    }
+
+    #[tokio::test]
+    async fn http_check_reads_a_long_answer_and_leaves_the_port_free() {
+        let bind = |port| {
+            let socket = TcpSocket::new_v4()?;
+            // An address of its own, which no other test's connection starts from.
+            socket.bind(SocketAddr::from(([127, 0, 26, 1], port)))?;
+            socket.listen(1)
+        };
+        let listener = bind(0).unwrap();
+        let address = listener.local_addr().unwrap();
+        let target = Target { address: address.ip(), ..target(address.port()) };
+        let probe = Probe::Http { port: "http".into(), path: "/".into() };
+        let accept = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let _count = stream.read(&mut [0; 512]).await.unwrap();
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            stream
+        };
+        let (outcome, mut stream) = tokio::join!(run(&probe, &target, SOON), accept);
+        assert_eq!(outcome, ProbeOutcome::Passed);
+        stream.write_all(&vec![b'x'; 8 << 20]).await.expect("no broken pipe");
+        drop((stream, listener));
+        until_true("the port to be free without SO_REUSEADDR", SOON, async || bind(address.port()).is_ok()).await;
     }
 
     #[tokio::test]
