@@ -292,6 +292,29 @@ fn a_command_in_a_container_ends_with_its_agent() {
     client.wait().expect("its end");
 }
 
+#[test]
+fn terminal_in_a_container_gets_ctrl_p_and_ctrl_q() {
+    let test = "terminal_in_a_container_gets_ctrl_p_and_ctrl_q";
+    let Some(flock) = Flock::start_with(test, 1, &["--workload-dns", "off"]) else { return };
+    let deployed = flock.cluster.deploy(0, &UPDATED.replace("${IMAGE}", &flock.image.name), &["--wait"]);
+    assert!(deployed.status.success(), "{} {}", text(&deployed.stdout), text(&deployed.stderr));
+    let pty = nix::pty::openpty(None, None).expect("a terminal");
+    let end = || pty.slave.try_clone().expect("one more end");
+    let script = "/bin/busybox stty raw -echo; echo ready; for key in 1 2; do /bin/busybox od -An -tx1 -N1; done";
+    let mut command = flock.cluster.nodes[0].dunlin(&["exec", "shop/web", "/bin/sh", "-c", script]);
+    let mut client = command.stdin(end()).stdout(end()).stderr(end()).spawn().expect("it starts");
+    nix::fcntl::fcntl(&pty.master, nix::fcntl::F_SETFL(nix::fcntl::OFlag::O_NONBLOCK)).expect("no waiting");
+    let (mut terminal, mut screen) = (std::fs::File::from(pty.master), Vec::new());
+    for (key, expected) in [(&b""[..], "ready"), (b"\x10", " 10"), (b"\x11", " 11")] {
+        terminal.write_all(key).expect("a key");
+        until(expected, PATIENCE, || {
+            let _would_block = terminal.read_to_end(&mut screen);
+            if text(&screen).contains(expected) { Ok(()) } else { Err(text(&screen)) }
+        });
+    }
+    assert!(client.wait().expect("its end").success());
+}
+
 const JOB: &str = r#"
 services:
   sum:

@@ -30,6 +30,9 @@ const LOOK: Duration = Duration::from_millis(20);
 const LAST_LOOK: Duration = Duration::from_secs(1);
 /// The exit code of what was killed.
 const KILLED: i64 = 137;
+/// Docker cannot turn detaching off: it holds back the sequence's first key until the next one comes, and the default
+/// begins with Ctrl-P. Nobody types this sequence, and few programs use its first key.
+const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-],ctrl-@,ctrl-],ctrl-_,ctrl-@";
 pub(super) const SILENT: &str = "the container engine does not answer";
 
 /// What a command says, piece by piece.
@@ -106,6 +109,7 @@ impl Engine {
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             tty: Some(tty),
+            detach_keys: Some(DETACH_KEYS.to_owned()),
             console_size: asked.terminal.map(|size| vec![size.rows.into(), size.columns.into()]),
             env: Some(asked.environment.iter().map(|(key, value)| format!("{key}={value}")).collect()),
             cmd: Some(asked.command),
