@@ -224,7 +224,7 @@ fn a_container_asks_its_node_for_bare_names() {
     let page = flock.pages(0, "asker").expect("its page").concat();
     let bridge = page.lines().find_map(|line| line.strip_prefix("nameserver ")).expect("a name server");
     assert!(page.contains("search shop.dunlin.internal"), "{page}");
-    assert!(page.contains("ndots:1") && page.contains("timeout:1"), "{page}");
+    assert!(page.contains("ndots:1") && page.contains("timeout:3"), "{page}");
     assert!(page.contains(&format!("Address:\t{bridge}:53")), "this node's server answered: {page}");
     assert!(page.contains("db.shop.dunlin.internal"), "{page}");
 }

@@ -214,7 +214,7 @@ fn a_process_asks_its_node_for_bare_names() {
         let said = text(&cluster.nodes[0].run(&["logs", "shop/asker"]).stdout);
         if said.contains(&address) { Ok(said) } else { Err(said) }
     });
-    for line in ["nameserver 127.", "search shop.dunlin.internal\n", "options ndots:1 timeout:1"] {
+    for line in ["nameserver 127.", "search shop.dunlin.internal\n", "options ndots:1 timeout:3"] {
         assert!(said.contains(line), "{said}");
     }
     assert_eq!(host(), before);

@@ -139,7 +139,7 @@ impl Clients {
         let (route, runtime) = (self.table.route(client)?, self.table.runtime.get()?);
         let start = || {
             let _in_runtime = runtime.enter();
-            let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address };
+            let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address, is_fallback: false };
             let upstreams: Vec<Upstream> = route.servers.iter().map(upstream).collect();
             let seed = self.seed.nth(self.started.fetch_add(1, Ordering::Relaxed));
             Forwarder::start(&upstreams, seed, Arc::clone(&self.tally))

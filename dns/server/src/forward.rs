@@ -31,7 +31,7 @@ const MOST_FLIGHTS: usize = 1_024;
 const MOST_WAITING: usize = 4_096;
 const MOST_OF_ONE: usize = 512;
 /// How long clients wait for a better answer than an old one (the client response timer of RFC 8767 section 5): less than
-/// the second after which ours ask their next server.
+/// the second after which impatient ones ask their next server.
 const CLIENTS_WAIT: Duration = Duration::from_millis(800);
 /// How often resolvers are asked for one question.
 const TRIES: usize = 3;
@@ -80,6 +80,7 @@ struct Member {
     probe: AtomicU64,
     /// It asks us what we ask it.
     loops: AtomicBool,
+    is_fallback: bool,
 }
 
 impl Member {
@@ -96,6 +97,13 @@ struct Group {
 }
 
 impl Group {
+    /// The resolvers to ask: those that do not loop, and fallbacks only if there are no others.
+    fn usable(&self) -> Vec<&Arc<Resolver>> {
+        let members = self.members.iter().filter(|member| !member.loops.load(Ordering::Relaxed));
+        let (fallbacks, others): (Vec<_>, Vec<_>) = members.partition(|member| member.is_fallback);
+        if others.is_empty() { fallbacks } else { others }.into_iter().map(|member| &member.resolver).collect()
+    }
+
     /// The name by which a loop is told.
     fn probe(&self, number: u64) -> Option<Name> {
         let zone = self.zone.as_ref().map_or_else(String::new, ToString::to_string);
@@ -117,10 +125,12 @@ fn grouped(upstreams: &[Upstream], known: &[Group]) -> Vec<Group> {
         let zone = upstream.zone.as_deref().map(Fqdn::parse);
         let held =
             |group: &Group| group.members.iter().find(|member| member.resolver.address == upstream.address).cloned();
-        let member = known.iter().filter(|group| group.zone == zone).find_map(held).unwrap_or_else(|| {
+        let is_fallback = upstream.is_fallback;
+        let member = known.iter().filter(|group| group.zone == zone).find_map(held);
+        let member = member.filter(|member| member.is_fallback == is_fallback).unwrap_or_else(|| {
             let resolver = known.iter().find_map(held).map(|member| Arc::clone(&member.resolver));
             let resolver = resolver.unwrap_or_else(|| Arc::new(Resolver::new(upstream.address)));
-            Arc::new(Member { resolver, probe: AtomicU64::new(0), loops: AtomicBool::new(false) })
+            Arc::new(Member { resolver, probe: AtomicU64::new(0), loops: AtomicBool::new(false), is_fallback })
         });
         match groups.iter_mut().find(|group| group.zone == zone) {
             Some(group) => group.members.push(member),
@@ -279,13 +289,18 @@ impl Forwarder {
         let Some(number) = number.filter(|number| mark == PROBE.as_bytes() && *number != 0) else { return false };
         let (zone, groups) = (Fqdn::from_labels(labels), self.groups.load());
         let is_zone = |group: &&Group| group.zone.as_ref().map_or(&[][..], Fqdn::labels) == zone.labels();
-        let mut members = groups.iter().filter(is_zone).flat_map(|group| &group.members);
-        let asked = members.find(|member| member.probe.load(Ordering::Relaxed) == number);
+        let members = || groups.iter().filter(is_zone).flat_map(|group| &group.members);
+        let asked = members().find(|member| member.probe.load(Ordering::Relaxed) == number);
         if let Some(member) = asked
             && !member.loops.swap(true, Ordering::Relaxed)
         {
-            tracing::error!(resolver = %member.resolver.address, %zone,
-                "this resolver asks us what we ask it for this zone: it is left out there; make it forward only our zone to us");
+            let resolver = member.resolver.address;
+            if !member.is_fallback && members().any(|other| other.is_fallback) {
+                tracing::debug!(%resolver, %zone, "this resolver forwards back to us; its fallbacks are asked");
+            } else {
+                tracing::error!(%resolver, %zone,
+                    "this resolver asks us what we ask it for this zone: it is left out there; make it forward only our zone to us");
+            }
         }
         asked.is_some()
     }
@@ -295,8 +310,7 @@ impl Forwarder {
     async fn fetch(&self, groups: &[Group], key: &Key) -> Option<Kept> {
         let group = group_of(groups, &Fqdn::from_labels(key.name.iter()))?;
         let now = Instant::now();
-        let members = group.members.iter().filter(|member| !member.loops.load(Ordering::Relaxed));
-        let mut order: Vec<&Arc<Resolver>> = members.map(|member| &member.resolver).collect();
+        let mut order = group.usable();
         order.sort_by_key(|resolver| !resolver.is_healthy(now));
         let most = TRIES.min(order.len() * 2);
         let (mut asked, mut under_way, mut failure) = (0, JoinSet::new(), None);
@@ -474,7 +488,8 @@ mod tests {
 
     /// A forwarder to this resolver, and what its server shares.
     fn forwarding(address: SocketAddr, rng: &mut Rng) -> (Arc<Forwarder>, Shared) {
-        let forwarder = Forwarder::start(&[Upstream { zone: None, address }], Seed(1), Arc::default());
+        let forwarder =
+            Forwarder::start(&[Upstream { zone: None, address, is_fallback: false }], Seed(1), Arc::default());
         let shared = crate::tests::shared(Zone::new("dunlin.internal", "c", 1), rng);
         assert!(shared.forwarder.set(Arc::clone(&forwarder)).is_ok());
         (forwarder, shared)

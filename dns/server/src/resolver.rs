@@ -12,12 +12,14 @@ use hickory_proto::rr::Name;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, interval_at, timeout};
 
 use crate::cache::Key;
 
 /// For one answer.
 const PATIENCE: Duration = Duration::from_millis(1_500);
+/// An unanswered datagram is sent again after this time, so that one lost packet does not use up a client's patience.
+const RESEND: Duration = Duration::from_millis(500);
 /// A resolver that failed so often in a row is asked last for a while.
 const PATIENT_WITH: u32 = 2;
 const REST: Duration = Duration::from_secs(10);
@@ -36,6 +38,8 @@ pub struct Upstream {
     pub zone: Option<String>,
     /// Where.
     pub address: SocketAddr,
+    /// True if it is asked only while all other resolvers of its zone forward back to this server.
+    pub is_fallback: bool,
 }
 
 impl FromStr for Upstream {
@@ -54,7 +58,7 @@ impl FromStr for Upstream {
         if zone.is_some_and(|zone| !is_name(zone)) || address.port() == 0 || address.ip().is_unspecified() {
             return Err(wrong());
         }
-        Ok(Self { zone: zone.map(|zone| zone.trim_end_matches('.').to_ascii_lowercase()), address })
+        Ok(Self { zone: zone.map(|zone| zone.trim_end_matches('.').to_ascii_lowercase()), address, is_fallback: false })
     }
 }
 
@@ -143,10 +147,22 @@ impl Resolver {
         socket.connect(self.address).await.ok()?;
         socket.send(question).await.ok()?;
         let mut buffer = vec![0; 4_096];
-        for _ in 0..STRANGERS {
-            let length = socket.recv(&mut buffer).await.ok()?;
-            if let Some(message) = buffer.get(..length).and_then(|bytes| answer(bytes, key, id)) {
-                return Some((message, length));
+        // An answer to any copy counts, since all have the same port and id.
+        let (mut sends, mut strangers) = (interval_at((Instant::now() + RESEND).into(), RESEND), 0);
+        sends.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while strangers < STRANGERS {
+            tokio::select! {
+                biased;
+                received = socket.recv(&mut buffer) => {
+                    let length = received.ok()?;
+                    if let Some(message) = buffer.get(..length).and_then(|bytes| answer(bytes, key, id)) {
+                        return Some((message, length));
+                    }
+                    strangers += 1;
+                }
+                _ = sends.tick() => {
+                    socket.send(question).await.ok()?;
+                }
             }
         }
         None
@@ -220,6 +236,7 @@ mod tests {
     fn upstreams_are_read_with_and_without_zone_and_port() {
         let read = |text: &str| text.parse::<Upstream>();
         let of = |zone: Option<&str>, address: &str| Upstream {
+            is_fallback: false,
             zone: zone.map(Into::into),
             address: address.parse().unwrap(),
         };

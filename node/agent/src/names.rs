@@ -45,7 +45,7 @@ pub(crate) struct Names {
     /// Whom the operator names for other zones.
     forward: Vec<Upstream>,
     /// Whom the host asked when that was looked at last, if they are asked for what nobody was named for.
-    follows: Option<Vec<SocketAddr>>,
+    follows: Option<Vec<Upstream>>,
     pending: Pending,
     /// When the next snapshot may be made.
     publish_at: Instant,
@@ -186,8 +186,7 @@ impl Names {
         let Some(known) = &mut self.follows else { return };
         let servers = resolvers::upstreams(&host_conf(), || conf(BEHIND_RESOLVED));
         if *known != servers {
-            let upstream = |address: &SocketAddr| Upstream { zone: None, address: *address };
-            let upstreams: Vec<Upstream> = self.forward.iter().cloned().chain(servers.iter().map(upstream)).collect();
+            let upstreams: Vec<Upstream> = self.forward.iter().chain(&servers).cloned().collect();
             *known = servers;
             self.server.forward(&upstreams);
         }

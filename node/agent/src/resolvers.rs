@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dunlin_dns::ClientUpstreams;
+use dunlin_dns::{ClientUpstreams, Upstream};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{StackName, Workload};
 use futures_util::StreamExt;
@@ -44,8 +44,9 @@ const MOST_ASKED: usize = 4;
 /// Where systemd-resolved listens for this host.
 pub(crate) const STUBS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54))];
-/// For workloads: a name with a dot is asked as it is; a server that is silent is passed over soon.
-const OPTIONS: [&str; 2] = ["ndots:1", "timeout:1"];
+/// For workloads: a name with a dot is asked as it is. glibc passes over a silent server after the time-out. For musl it is
+/// the time of the whole lookup, so it has to cover a slow answer of a forwarded question.
+const OPTIONS: [&str; 2] = ["ndots:1", "timeout:3"];
 /// glibc's for what stands in `resolv.conf` otherwise.
 const SEARCH_VARIABLE: &str = "LOCALDOMAIN";
 
@@ -275,12 +276,17 @@ fn server(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, scope).into())
 }
 
-/// Whom this node can ask what the host asks. systemd-resolved may ask this node in turn: whom else it asks is in a file of its own.
-pub(crate) fn upstreams(host: &str, of_resolved: impl FnOnce() -> String) -> Vec<SocketAddr> {
+/// The resolvers that the host asks.
+///
+/// Only the stub of systemd-resolved knows which link serves which zone (the split DNS of a VPN). But it may forward to
+/// this node in turn, so the servers that it lists in a file of its own are the fallback.
+pub(crate) fn upstreams(host: &str, of_resolved: impl FnOnce() -> String) -> Vec<Upstream> {
     let named = servers(host);
     let is_stub = !named.is_empty() && named.iter().all(|at| STUBS.contains(&at.ip()));
     let behind = if is_stub { servers(&of_resolved()) } else { Vec::new() };
-    if behind.is_empty() { named } else { behind }
+    let all =
+        named.into_iter().map(|address| (address, false)).chain(behind.into_iter().map(|address| (address, true)));
+    all.map(|(address, is_fallback)| Upstream { zone: None, address, is_fallback }).collect()
 }
 
 /// Its search path: the last `search` or `domain` counts (resolv.conf(5)).
@@ -402,7 +408,7 @@ mod tests {
     use std::pin::{Pin, pin};
     use std::task::Poll;
 
-    use dunlin_dns::{DnsConfig, DnsServer, Upstream};
+    use dunlin_dns::{DnsConfig, DnsServer};
     use dunlin_names::Zone;
 
     use super::*;
@@ -424,7 +430,7 @@ mod tests {
         let told = resolvers.of_container(&shop()).unwrap();
         assert_eq!(told.servers, ["172.17.0.1", "192.0.2.7"]);
         assert_eq!(told.search, ["shop.dunlin.internal"]);
-        assert_eq!(told.options, ["ndots:1", "timeout:1"]);
+        assert_eq!(told.options, ["ndots:1", "timeout:3"]);
     }
 
     #[test]
@@ -436,7 +442,7 @@ mod tests {
         assert_eq!(resolvers.of_process(&shop()), None, "it sees the host's");
         resolvers.here_for_processes("127.74.5.3".parse().unwrap());
         let text = || resolvers.of_process(&shop()).unwrap().to_string();
-        assert_eq!(text(), "nameserver 127.74.5.3\nsearch shop.dunlin.internal\noptions ndots:1 timeout:1\n");
+        assert_eq!(text(), "nameserver 127.74.5.3\nsearch shop.dunlin.internal\noptions ndots:1 timeout:3\n");
         resolvers.elsewhere(Some("192.0.2.7".parse().unwrap()));
         assert!(text().starts_with("nameserver 127.74.5.3\nnameserver 192.0.2.7\nsearch shop.dunlin.internal\n"));
         let mut environment = BTreeMap::new();
@@ -563,12 +569,15 @@ mod tests {
     }
 
     #[test]
-    fn behind_the_stub_of_systemd_resolved_are_those_that_it_asks() {
-        let upstreams = |host: &str, behind: &str| upstreams(host, || behind.to_owned());
+    fn stub_of_systemd_resolved_is_asked_and_its_servers_are_the_fallback() {
+        let upstreams = |host: &str, behind: &str| -> Vec<(String, bool)> {
+            let all = upstreams(host, || behind.to_owned());
+            all.iter().map(|upstream| (upstream.address.ip().to_string(), upstream.is_fallback)).collect()
+        };
         let [stub, network] = ["nameserver 127.0.0.53\n", "nameserver 192.0.2.53\n"];
-        assert_eq!(upstreams(stub, network), servers(network));
-        assert_eq!(upstreams(stub, ""), servers(stub), "it may be another program's");
-        assert_eq!(upstreams(network, stub), servers(network));
+        assert_eq!(upstreams(stub, network), [("127.0.0.53".into(), false), ("192.0.2.53".into(), true)]);
+        assert_eq!(upstreams(stub, ""), [("127.0.0.53".into(), false)], "it may be another program's");
+        assert_eq!(upstreams(network, stub), [("192.0.2.53".into(), false)]);
         assert_eq!(upstreams(&[stub, network].concat(), "nameserver 192.0.2.1\n").len(), 2);
         assert_eq!(upstreams("", network), []);
     }
@@ -657,7 +666,7 @@ mod tests {
         let (resolvers, others) = (Resolvers::new("dunlin.internal"), [41, 51].map(|n| (at(n), None)));
         let told = ask_others(&others, &resolvers, "c1", None).await;
         assert_eq!(told, Some((at(41), Serves::Zone)));
-        let upstream = Upstream { zone: None, address: SocketAddr::new(at(61), PORT) };
+        let upstream = Upstream { zone: None, address: SocketAddr::new(at(61), PORT), is_fallback: false };
         let forwards = serve(51, "c1", vec![upstream]).expect("port 53 as before");
         let told = ask_others(&others, &resolvers, "c1", told).await;
         assert_eq!((told, *resolvers.elsewhere.borrow()), (Some((at(51), Serves::All)), Some(at(51))));

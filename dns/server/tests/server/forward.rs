@@ -510,3 +510,48 @@ async fn ended_client_does_not_remove_the_next_owner_of_its_address() {
     drop(ended);
     assert_eq!(clients.servers_of(address), Some(vec![server]));
 }
+
+#[tokio::test]
+async fn lost_question_is_repeated_within_the_same_exchange() {
+    let resolver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (_server, at) = started(forwarding(&[&resolver.local_addr().unwrap().to_string()])).await;
+    // It drops the first datagram from each port. Every new exchange has a new port.
+    tokio::spawn(async move {
+        let (mut buffer, mut seen) = ([0; 2_048], Vec::new());
+        while let Ok((length, from)) = resolver.recv_from(&mut buffer).await {
+            if seen.contains(&from) {
+                let mut message = Message::from_vec(&buffer[..length]).unwrap();
+                message.metadata.message_type = MessageType::Response;
+                address(&mut message, 60, 1);
+                resolver.send_to(&message.to_vec().unwrap(), from).await.unwrap();
+            }
+            seen.push(from);
+        }
+    });
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.1");
+}
+
+#[tokio::test]
+async fn fallback_is_asked_only_while_the_other_resolver_loops() {
+    let (primary, fallback) = (
+        fake(|message, _| message.metadata.response_code = ResponseCode::ServFail),
+        fake(|message, _| address(message, 60, 2)),
+    );
+    let upstream = |address, is_fallback| Upstream { zone: None, address, is_fallback };
+    let (mut server, at) = started(config()).await;
+    server.forward(&[upstream(primary.at, false), upstream(fallback.at, true)]);
+    assert_eq!(udp(at, &ask("vpn.example")).await.code(), 2);
+    assert_eq!(fallback.asked.load(Ordering::SeqCst), 0, "names of a VPN must not go to other servers");
+
+    let mirror = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    server.forward(&[upstream(mirror.local_addr().unwrap(), false), upstream(fallback.at, true)]);
+    tokio::spawn(async move {
+        let mut buffer = [0; 2_048];
+        while let Ok((length, _)) = mirror.recv_from(&mut buffer).await {
+            let _gone = mirror.send_to(&buffer[..length], at).await;
+        }
+    });
+    let is_found = async || server.answers().forwarded.healthy == 1;
+    until_true("the loop to be found", Duration::from_secs(20), is_found).await;
+    assert_eq!(first(&udp(at, &ask("example.org")).await), "192.0.2.2");
+}

@@ -52,7 +52,7 @@ async fn on_an_etc_of_its_own() {
     assert_eq!(host.adopted().await, []);
     host.run(1, "cat /etc/resolv.conf; echo ready; while :; do sleep 0.01; done").await;
     host.log_has("ready").await;
-    let own = "nameserver 127.74.5.3\nsearch test.dunlin.internal\noptions ndots:1 timeout:1\n";
+    let own = "nameserver 127.74.5.3\nsearch test.dunlin.internal\noptions ndots:1 timeout:3\n";
     assert_eq!(host.log(None).await.strip_prefix(own).map(str::trim), Some("ready"));
     assert_eq!(std::fs::read_to_string("/etc/resolv.conf").unwrap(), OFFICE, "the host's own is as it was");
 

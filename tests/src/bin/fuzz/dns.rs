@@ -54,7 +54,8 @@ fn start() -> Result<Servers, String> {
     let mut closed = config();
     closed.allow = vec!["192.0.2.0/24".parse::<Network>()?];
     let mut forwards = config();
-    forwards.forward = vec![Upstream { zone: None, address: upstream::start().map_err(|e| e.to_string())? }];
+    forwards.forward =
+        vec![Upstream { zone: None, address: upstream::start().map_err(|e| e.to_string())?, is_fallback: false }];
     let start = |config| DnsServer::start(config).map_err(|e| e.to_string());
     let (open, closed, forwards) = (start(config())?, start(closed)?, start(forwards)?);
     let names = names()?;
