@@ -39,6 +39,8 @@ pub(crate) struct Reporter {
     rejections: Limiter,
     garbage: Limiter,
     unknown: Unknown,
+    /// Senders of packets with a wrong seal.
+    missealed: Missealed,
 }
 
 /// When those whom the roster does not know were turned away first and last.
@@ -59,15 +61,31 @@ impl Unknown {
     }
 }
 
+/// When each address last sent a packet with a wrong seal.
+#[derive(Debug, Default)]
+struct Missealed(Mutex<HashMap<SocketAddr, Instant>>);
+
+impl Missealed {
+    /// Records a packet. True if its sender has sent none for a long time.
+    fn record(&self, from: SocketAddr, now: Instant) -> bool {
+        let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Starting over costs one more report per sender. Searching for old entries would cost time for each packet.
+        if times.len() >= MAX_UNKNOWN {
+            times.clear();
+        }
+        times.insert(from, now).is_none_or(|last| now.saturating_duration_since(last) >= FORGOTTEN)
+    }
+}
+
 impl Reporter {
     fn new(events: mpsc::Sender<NetEvent>) -> Self {
         let now = Instant::now();
         let (rejections, garbage) = (Limiter::new(REJECTIONS, now), Limiter::new(GARBAGE, now));
-        Self { events, rejections, garbage, unknown: Unknown::default() }
+        Self { events, rejections, garbage, unknown: Unknown::default(), missealed: Missealed::default() }
     }
 
     pub(crate) fn rejected(&self, from: SocketAddr, why: &str) {
-        self.report(&self.rejections, from, why);
+        self.report(&self.rejections, from, why, Instant::now());
     }
 
     /// The same of somebody whom the roster does not know (yet): once that has gone on for a while.
@@ -79,9 +97,18 @@ impl Reporter {
         }
     }
 
-    fn report(&self, limiter: &Limiter, from: SocketAddr, why: &str) {
+    /// Reports a wrong seal once per sender. Members keep probing a dead node until it is removed, and a reinstalled
+    /// host at its address receives all these packets.
+    fn report_wrong_seal(&self, from: SocketAddr, now: Instant) {
+        if self.missealed.record(from, now) {
+            let why = "a packet was dropped: the seal is wrong; if a dead node had this address, `dunlin node rm` it";
+            self.report(&self.garbage, from, why, now);
+        }
+    }
+
+    fn report(&self, limiter: &Limiter, from: SocketAddr, why: &str, now: Instant) {
         tracing::debug!(%from, why, "rejected");
-        let Some(held_back) = limiter.pass(Instant::now()) else { return };
+        let Some(held_back) = limiter.pass(now) else { return };
         let more = if held_back > 0 { format!(" (and {held_back} more since the last report)") } else { String::new() };
         // A full channel means that the agent is behind; this is the least of its worries.
         let _dropped = self.events.try_send(NetEvent::Rejected { from, why: format!("{why}{more}") });
@@ -144,9 +171,11 @@ impl Plane for Packets {
             Err(why) => {
                 self.counters.unopened.fetch_add(1, Ordering::Relaxed);
                 match why {
-                    SealError::Garbage | SealError::Forged => {
-                        self.reporter.report(&self.reporter.garbage, from, &format!("a packet was dropped: {why}"));
+                    SealError::Garbage => {
+                        let why = format!("a packet was dropped: {why}");
+                        self.reporter.report(&self.reporter.garbage, from, &why, Instant::now());
                     }
+                    SealError::Forged => self.reporter.report_wrong_seal(from, Instant::now()),
                     // All of these happen in a healthy cluster: a record still on its way, a restart, a duplicate.
                     SealError::UnknownPeer
                     | SealError::OldGeneration
@@ -188,5 +217,20 @@ mod tests {
         let stranger = |port: usize| SocketAddr::from(([192, 0, 2, 1], u16::try_from(port).unwrap()));
         assert!((0..MAX_UNKNOWN).all(|port| !unknown.again(stranger(port), now)));
         assert!(unknown.again(stranger(MAX_UNKNOWN), now));
+    }
+
+    #[test]
+    fn wrong_seals_of_one_sender_are_reported_again_only_after_a_long_silence() {
+        let (events, mut reported) = mpsc::channel(64);
+        let (reporter, from) = (Reporter::new(events), SocketAddr::from(([192, 0, 2, 1], 7400)));
+        let mut now = Instant::now();
+        for _ in 0..50 {
+            now += 2 * GARBAGE.every;
+            reporter.report_wrong_seal(from, now);
+        }
+        assert_eq!(reported.len(), 1);
+        reported.try_recv().unwrap();
+        reporter.report_wrong_seal(from, now + FORGOTTEN);
+        assert_eq!(reported.len(), 1);
     }
 }
