@@ -172,6 +172,11 @@ fn a_full_disk_at_the_start_and_while_it_runs() {
         if asked.status.success() { Ok(()) } else { Err(text(&asked.stderr)) }
     });
     volume.fill();
+    let doctor = run(&volume.data(), &["doctor"]);
+    let is_told =
+        text(&doctor.stdout).lines().any(|line| line.starts_with("fail  disk") && line.contains("0 of 8 MiB"));
+    // An agent that has had to write meanwhile has ended.
+    assert!(is_told || doctor.stdout.is_empty(), "{}", text(&doctor.stdout));
     // Some room is left inside the file; sooner or later a write is refused, and then the agent says why and ends.
     let ended = until("the agent to end", PATIENCE, || {
         let _refused_at_last = run(&volume.data(), &["token", "create"]);

@@ -269,3 +269,79 @@ fn those_who_follow_lock_nobody_out_and_one_too_many_is_told_so() {
     assert!(refused.contains("too-many") && refused.contains("follow"), "{refused}");
     assert!(node.json(&["ps"]).is_ok(), "{} follow", followers.len());
 }
+
+#[test]
+fn clients_that_do_not_read_their_answers_lock_nobody_out_for_good() {
+    let cluster = Cluster::start(1);
+    let node = &cluster.nodes[0];
+    // The refusals repeat the path, and together they are more than a socket holds.
+    let requests = format!("GET /{} HTTP/1.1\r\nhost: dunlin\r\n\r\n", "x".repeat(30_000)).repeat(40);
+    let connect = |_| UnixStream::connect(node.dir.join("dunlin.sock")).expect("the socket");
+    let sockets: Vec<UnixStream> = (0..128).map(connect).collect();
+    std::thread::scope(|scope| {
+        for mut socket in &sockets {
+            let requests = requests.as_bytes();
+            scope.spawn(move || {
+                socket.set_write_timeout(Some(PATIENCE)).expect("a time-out");
+                let error = socket.write_all(requests).expect_err("the agent stops reading");
+                assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "the agent hangs up");
+            });
+        }
+    });
+    assert!(node.json(&["status"]).is_ok());
+}
+
+/// Asserts that a value has the type, the required fields and no other fields than its schema says.
+fn assert_conforms(value: &Value, schema: &Value, document: &Value, at: &str) {
+    if let Some(target) = schema["$ref"].as_str() {
+        return assert_conforms(value, document.pointer(&target[1..]).expect(target), document, at);
+    }
+    if let Some(choices) = schema["anyOf"].as_array() {
+        return assert_conforms(value, &choices[usize::from(value.is_null())], document, at);
+    }
+    let kind = match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    };
+    let is_choice = schema["oneOf"].as_array().is_some_and(|all| all.iter().any(|one| one["const"] == *value));
+    assert!(is_choice || schema["type"].to_string().contains(kind), "{at}: {value} is not {schema}");
+    for name in schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        assert!(value.get(name).is_some(), "{at} lacks {name}");
+    }
+    for item in value.as_array().into_iter().flatten() {
+        assert_conforms(item, &schema["items"], document, at);
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let by_pattern = || schema["patternProperties"].as_object()?.values().next();
+        let of_field =
+            schema["properties"].get(name).or_else(by_pattern).unwrap_or_else(|| &schema["additionalProperties"]);
+        if *of_field != true {
+            assert_conforms(field, of_field, document, &format!("{at}.{name}"));
+        }
+    }
+}
+
+#[test]
+fn answers_conform_to_their_schemas() {
+    let cluster = Cluster::start(2);
+    let node = &cluster.nodes[0];
+    let deployed = cluster.deploy(0, "services: {web: {command: sleep 100000}}", &["--wait"]);
+    assert!(deployed.status.success(), "{}", text(&deployed.stderr));
+    let document: Value = serde_json::from_str(&get(node, "/v1/openapi.json").1).expect("JSON");
+    let mut checked = 0;
+    for (path, verbs) in document["paths"].as_object().expect("paths") {
+        let schema = &verbs["get"]["responses"]["200"]["content"]["application/json"]["schema"];
+        let (status, body) = get(node, &format!("{path}?replica=shop/web.1&name=web.shop"));
+        if verbs["get"].is_null() {
+            assert!(status.contains("405"), "{path}: {status}");
+        } else if schema.is_object() && status.contains("200") {
+            assert_conforms(&serde_json::from_str(&body).expect("JSON"), schema, &document, path);
+            checked += 1;
+        }
+    }
+    assert!(checked >= 16, "{checked}");
+}

@@ -152,3 +152,31 @@ fn what_a_compromised_node_may_have_stolen_is_worthless_also_if_nobody_waits_for
         _ => Ok(()),
     });
 }
+
+#[test]
+fn name_of_a_reinstalled_host_means_the_live_node_except_for_removal() {
+    let mut cluster = Cluster::start(2);
+    cluster.kill_node(1);
+    let count = |cluster: &Cluster, state: &str| {
+        let nodes = cluster.nodes[0].json(&["nodes"])?;
+        let rows = nodes.as_array().into_iter().flatten();
+        let found = rows.filter(|row| row["name"] == "n2" && row["state"] == state).count();
+        if found == 1 { Ok(()) } else { Err(nodes.to_string()) }
+    };
+    until("the old node to be down", PATIENCE, || count(&cluster, "down"));
+    std::fs::remove_dir_all(&cluster.nodes[1].dir).expect("its disk is lost");
+    std::fs::create_dir(&cluster.nodes[1].dir).expect("a new disk");
+    cluster.start_agent(1);
+    until("the new node to be alive", PATIENCE, || count(&cluster, "alive"));
+
+    let first = &cluster.nodes[0];
+    for args in [&["whatif", "--lose", "node=n2"][..], &["node", "drain", "n2", "--wait"]] {
+        let done = first.run(args);
+        assert!(done.status.success(), "{args:?}: {}", text(&done.stderr));
+    }
+    let nodes = first.json(&["nodes"]).expect("nodes");
+    let drained: Vec<_> = nodes.as_array().into_iter().flatten().filter(|row| row["drained"] == true).collect();
+    assert!(matches!(drained.as_slice(), [row] if row["state"] == "alive"), "{nodes}");
+    let refused = text(&first.run(&["node", "rm", "n2"]).stderr);
+    assert!(refused.contains("(alive)") && refused.contains("(down)"), "{refused}");
+}

@@ -1,6 +1,7 @@
 //! `dunlin doctor`: what goes wrong in practice, each with a verdict, what was seen, and the remedy. It looks and never
 //! changes anything; what needs waiting (a question to our own DNS server) is done outside the loop.
 
+mod space;
 mod zone;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use crate::host;
 use crate::run::Agent;
 use crate::sight::Sight;
 
+pub(crate) use space::add_free_space;
 pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
 
 /// A clock this far off is worth a word; transit and a busy machine stay below.
@@ -34,6 +36,8 @@ const DOUBTED_MS: u64 = 600_000;
 /// States differ for moments only.
 const DIFFERS_MS: u64 = 60_000;
 const DAY_S: u64 = 86_400;
+/// The name of the check of the data directory's disk.
+const DISK: &str = "disk";
 
 /// What the loop found, and whom to ask besides.
 #[derive(Debug)]
@@ -114,7 +118,7 @@ fn disk(sight: &Sight) -> CheckRow {
         (false, SLOW_COMMIT_US..) => (Verdict::Warn, "writes wait for it; find out what else uses this disk"),
         (false, _) => (Verdict::Ok, ""),
     };
-    check("disk", verdict, seen, remedy)
+    check(DISK, verdict, seen, remedy)
 }
 
 /// How many milliseconds ago others held this node for dead, if that was of late.

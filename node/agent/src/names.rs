@@ -13,6 +13,7 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Instant;
 use dunlin_names::{Instance, NameChange, Pending, Standing, Zone};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::clock;
@@ -58,8 +59,9 @@ pub(crate) struct Names {
 }
 
 /// What stands at a name, and why.
-#[derive(Debug, Serialize)]
-struct Explained {
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ResolvedName")]
+pub(crate) struct Explained {
     /// The whole name.
     name: String,
     /// `exists`, `nothing` (NXDOMAIN), `forwarded` or `refused`.

@@ -6,12 +6,13 @@ use dunlin_core::Node;
 use dunlin_core::face::{Problem, ProblemKind};
 use dunlin_core::query::{self, ask, trust::Rostered};
 use dunlin_core::storage::Cluster;
+use dunlin_gossip::face::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{RevisionId, ServiceKey, StackName};
+use dunlin_gossip::model::{RevisionId, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::wire::RecordId;
 use serde::Serialize;
 
-use crate::api::call::{Listing, Located, Question};
+use crate::api::call::{Listing, Located, MeantNode, Namesakes, Question};
 use crate::metrics;
 use crate::run::Agent;
 
@@ -77,12 +78,24 @@ pub(crate) fn known_name(node: &Node, id: NodeId) -> Option<String> {
     header.map(|h| h.name.to_string()).or_else(|| node.admission_of(id).map(|entry| entry.name.to_string()))
 }
 
+/// The node that a request names, with the nodes that it admitted and the tokens that it issued.
+pub(crate) fn meant_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<MeantNode, Problem> {
+    let known = find_node(node, text, namesakes)?;
+    let (admitted, tokens) = (query::trust::admitted_by(node, known.node), query::trust::tokens_of(node, known.node));
+    Ok(MeantNode { known, admitted, tokens })
+}
+
 /// The node meant by a name, an id or the beginning of one. Of namesakes the one that was not removed is meant.
-pub(crate) fn node(node: &Node, text: &str) -> Result<Rostered, Problem> {
+fn find_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<Rostered, Problem> {
     let begins = |id: NodeId| text.len() >= SHORTEST_ID && id.to_string().starts_with(text);
     let all = query::trust::rostered(node);
     let means = |known: &&Rostered| known.name == text || begins(known.node);
-    let (gone, here): (Vec<&Rostered>, Vec<&Rostered>) = all.iter().filter(means).partition(|known| known.removed);
+    let (gone, mut here): (Vec<&Rostered>, Vec<&Rostered>) = all.iter().filter(means).partition(|known| known.removed);
+    let state = |known: &Rostered| node.view().nodes().get(&known.node).and_then(|seen| seen.state);
+    let is_live = |known: &&Rostered| matches!(state(known), Some(MemberState::Alive | MemberState::Suspect));
+    if namesakes == Namesakes::PreferLive && here.iter().all(|known| known.name == text) && here.iter().any(is_live) {
+        here.retain(is_live);
+    }
     match (here.as_slice(), gone.as_slice()) {
         ([one], _) | ([], [one]) => Ok((*one).clone()),
         ([], []) => {
@@ -94,11 +107,25 @@ pub(crate) fn node(node: &Node, text: &str) -> Result<Rostered, Problem> {
             Err(not_found(format!("there is no node {text}; the nodes are {shown}{more}")))
         }
         ([], many) | (many, _) => {
-            let ids: Vec<String> = many.iter().map(|known| known.node.to_string()).collect();
+            let describe = |known: &&Rostered| match state(known) {
+                Some(state) => format!("{} ({state})", known.node),
+                None => known.node.to_string(),
+            };
+            let ids: Vec<String> = many.iter().map(describe).collect();
             let text = format!("{text} could be node {}; use the id", ids.join(" or "));
             Err(Problem { kind: ProblemKind::BadRequest, text })
         }
     }
+}
+
+/// Parses `stack/service`. The service need not exist.
+pub(crate) fn service_key(text: &str) -> Result<ServiceKey, Problem> {
+    let parse = |(stack, service)| {
+        Some(ServiceKey { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? })
+    };
+    let wrong =
+        || Problem { kind: ProblemKind::BadRequest, text: format!("{text} is no service; write STACK/SERVICE") };
+    text.split_once('/').and_then(parse).ok_or_else(wrong)
 }
 
 /// The service meant by `stack/service`, or by `service` alone where only one stack has it.

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::admit::{Certifier, Newcomer};
-use crate::api::call::{Call, MeantNode};
+use crate::api::call::Call;
 use crate::clock;
 use crate::custody::Custody;
 use crate::disk::{Disk, Progress};
@@ -313,6 +313,7 @@ impl Agent {
         match call {
             Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, request),
             Call::List(listing, back) => drop(back.send(self.list(listing))),
+            Call::Allocations(key, back) => drop(back.send(read::json(&query::allocations_of(&self.node, &key)))),
             Call::Ask(question, back) => drop(back.send(read::question(&self.node, *question))),
             Call::Names(ids, back) => {
                 drop(back.send(ids.into_iter().map(|id| read::name(&self.node, id)).collect()));
@@ -325,14 +326,7 @@ impl Agent {
             Call::Storage(stack, back) => drop(back.send(read::storage(&self.node, stack.as_ref()))),
             Call::Locate(text, follow, back) => drop(back.send(read::locate(&self.node, &text, follow))),
             Call::Command(wanted, back) => drop(back.send(self.tell_command(&wanted))),
-            Call::Node(text, back) => {
-                let meant = read::node(&self.node, &text).map(|known| MeantNode {
-                    admitted: query::trust::admitted_by(&self.node, known.node),
-                    tokens: query::trust::tokens_of(&self.node, known.node),
-                    known,
-                });
-                drop(back.send(meant));
-            }
+            Call::Node(text, namesakes, back) => drop(back.send(read::meant_node(&self.node, &text, namesakes))),
             Call::Resolve(name, back) => drop(back.send(self.names.explain(&self.node, &name))),
             Call::Zone(back) => drop(back.send(self.names.zone())),
             Call::Searchers(at, back) => drop(back.send(seeds::searchers(self.node.gossip(), at))),

@@ -8,6 +8,7 @@ use dunlin_dns::DnsAnswers;
 use dunlin_gossip::face::MemberState;
 use dunlin_gossip::model::Phase;
 use dunlin_net::{NetStats, Traffic};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::clock;
@@ -15,7 +16,7 @@ use crate::run::Agent;
 use crate::watch::{Flows, Turns};
 
 /// How this agent is.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Sight {
     #[serde(flatten)]
     pub(crate) node: StatusRow,
@@ -52,7 +53,7 @@ pub(crate) struct Sight {
 }
 
 /// The certificate and the authority.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Trust {
     /// SHA-256 of the certificate of the authority in force.
     pub(crate) authority: String,
@@ -65,7 +66,7 @@ pub(crate) struct Trust {
 }
 
 /// What waits where.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Queues {
     /// Received records and frames before they are merged, and their bytes.
     pub(crate) inbox: usize,
@@ -83,7 +84,7 @@ pub(crate) struct Queues {
 }
 
 /// What was held up so that nobody starves.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Flow {
     /// Writes refused here since they came too fast, and whether that was so within the last minute.
     pub(crate) writes_refused: u64,
@@ -96,7 +97,7 @@ pub(crate) struct Flow {
 }
 
 /// By class; what is later here goes first.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct DroppedFrames {
     pub(crate) control: u64,
     pub(crate) push: u64,
@@ -104,7 +105,7 @@ pub(crate) struct DroppedFrames {
 }
 
 /// The port as a whole, since the agent's start.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Network {
     #[serde(flatten)]
     all: Counted,
@@ -119,7 +120,7 @@ pub(crate) struct Network {
 }
 
 /// Payload bytes and datagrams of UDP.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Counted {
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
@@ -139,7 +140,7 @@ impl From<Traffic> for Counted {
 }
 
 /// Losses on all connections.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Quic {
     pub(crate) packets_sent: u64,
     pub(crate) packets_lost: u64,
@@ -148,7 +149,7 @@ pub(crate) struct Quic {
 }
 
 /// Commits.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct DiskSight {
     pub(crate) commits: u64,
     pub(crate) spent_us: u64,
@@ -156,7 +157,7 @@ pub(crate) struct DiskSight {
 }
 
 /// Answers by code.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct Dns {
     pub(crate) no_error: u64,
     pub(crate) no_name: u64,
@@ -174,10 +175,11 @@ pub(crate) struct Dns {
 }
 
 /// A peer as this node sees it.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub(crate) struct PeerSight {
     pub(crate) node: String,
     pub(crate) id: String,
+    #[schemars(with = "String")]
     pub(crate) state: MemberState,
     /// Since when it is in that state here; null since before this agent's start.
     pub(crate) since_ms: Option<u64>,

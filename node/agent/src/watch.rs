@@ -10,6 +10,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::frame_class;
 use dunlin_net::NetEvent;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// What was seen of a peer.
@@ -25,14 +26,15 @@ pub(crate) struct Seen {
 }
 
 /// Frames of one kind, one way.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
+#[schemars(rename = "FrameCount")]
 pub(crate) struct Flow {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
 }
 
 /// Frames by kind, one way.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct Flows {
     /// Greetings, acknowledgements, lists of members.
     pub(crate) control: Flow,
@@ -55,7 +57,7 @@ impl Flows {
 }
 
 /// Turns of the loop.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct Turns {
     pub(crate) count: u64,
     pub(crate) spent_us: u64,

@@ -48,7 +48,7 @@ impl Failure {
     /// From an error document of the API.
     pub(crate) fn from_api(body: ErrorBody) -> Self {
         let kind = match body.kind.as_str() {
-            "bad-request" | "not-found" => Kind::Usage,
+            "bad-request" | "not-found" | "method-not-allowed" => Kind::Usage,
             "timed-out" => Kind::TimedOut,
             _ => Kind::Failed,
         };

@@ -2,12 +2,13 @@
 //! never decide anything.
 
 use dunlin_gossip::face::GossipOutput;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::face::Output;
 
 /// What a node has put out since its start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 pub struct Counts {
     /// Packets of membership.
     pub packets: u64,

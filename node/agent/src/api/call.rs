@@ -67,6 +67,15 @@ pub(crate) struct Rotated {
     pub(crate) tokens: Vec<TokenId>,
 }
 
+/// What a name means that a live node shares with dead ones, as after a host was reinstalled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Namesakes {
+    /// The live node.
+    PreferLive,
+    /// None of them: the request cannot be undone, so it needs an id.
+    Refuse,
+}
+
 /// A node that somebody named.
 #[derive(Clone, Debug)]
 pub(crate) struct MeantNode {
@@ -87,6 +96,8 @@ pub(crate) enum Call {
     Request(Asker, Request, oneshot::Sender<Reply>),
     /// A listing, as JSON.
     List(Listing, oneshot::Sender<Vec<u8>>),
+    /// The allocations of one service, as JSON.
+    Allocations(ServiceKey, oneshot::Sender<Vec<u8>>),
     /// A question about placement, answered as JSON.
     Ask(Box<Question>, oneshot::Sender<Result<Vec<u8>, Problem>>),
     /// Names of nodes.
@@ -108,7 +119,7 @@ pub(crate) enum Call {
     /// The node that has to run a command.
     Command(Wanted, oneshot::Sender<Result<NodeId, Problem>>),
     /// The node that is meant.
-    Node(String, oneshot::Sender<Result<MeantNode, Problem>>),
+    Node(String, Namesakes, oneshot::Sender<Result<MeantNode, Problem>>),
     /// What stands at a DNS name and why, as JSON.
     Resolve(String, oneshot::Sender<Vec<u8>>),
     /// All names.
@@ -160,6 +171,10 @@ impl Door {
         self.ask(|back| Call::List(listing, back)).await
     }
 
+    pub(crate) async fn allocations_of(&self, service: ServiceKey) -> Result<Vec<u8>, Problem> {
+        self.ask(|back| Call::Allocations(service, back)).await
+    }
+
     pub(crate) async fn question(&self, question: Question) -> Result<Vec<u8>, Problem> {
         self.ask(|back| Call::Ask(Box::new(question), back)).await?
     }
@@ -201,7 +216,11 @@ impl Door {
     }
 
     pub(crate) async fn node(&self, text: String) -> Result<MeantNode, Problem> {
-        self.ask(|back| Call::Node(text, back)).await?
+        self.ask(|back| Call::Node(text, Namesakes::PreferLive, back)).await?
+    }
+
+    pub(crate) async fn node_to_remove(&self, text: String) -> Result<MeantNode, Problem> {
+        self.ask(|back| Call::Node(text, Namesakes::Refuse, back)).await?
     }
 
     pub(crate) async fn resolve(&self, name: String) -> Result<Vec<u8>, Problem> {

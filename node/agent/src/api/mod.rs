@@ -4,9 +4,12 @@
 //! decides: writes go to the core, reads are its view, and output of other nodes' workloads is relayed.
 
 pub(crate) mod call;
+mod deadline;
 mod deploy;
 mod exec;
+mod openapi;
 mod orders;
+mod refusal;
 mod restart;
 mod routes;
 pub mod session;
@@ -38,6 +41,7 @@ use tokio::task::JoinHandle;
 use crate::driver::Drivers;
 use crate::settings::Settings;
 use call::Door;
+use deadline::WriteDeadline;
 
 /// Clients at a time that wait for an answer; the next one waits too.
 const MAX_CLIENTS: usize = 128;
@@ -45,6 +49,8 @@ const MAX_CLIENTS: usize = 128;
 const MAX_READERS: usize = 512;
 /// For a request's head.
 const HEAD: Duration = Duration::from_secs(10);
+/// For a client to read a whole answer. Less than the command line waits, so that it outlasts clients that do not read.
+const ANSWER: Duration = Duration::from_secs(10);
 /// Pause after the system refuses to accept (out of file descriptors).
 const BREATH: Duration = Duration::from_millis(100);
 
@@ -171,6 +177,8 @@ async fn accept(listener: UnixListener, context: Arc<Context>) {
                     answer
                 }
             });
+            let holds_place = || permit.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+            let stream = WriteDeadline::new(stream, ANSWER, holds_place);
             let mut server = http1::Builder::new();
             server.timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(64 * 1024);
             if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {

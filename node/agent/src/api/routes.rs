@@ -18,7 +18,7 @@ use futures_util::stream::{self, Stream};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Body, Frame};
-use hyper::{Method, Response, StatusCode, Uri, header};
+use hyper::{Response, StatusCode, Uri, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
@@ -27,20 +27,23 @@ use tokio::sync::broadcast::error::RecvError;
 use super::call::{Listing, Question};
 use super::deploy;
 use super::exec;
+use super::openapi;
 use super::orders;
+use super::refusal::{refuse, refuse_unknown};
 use super::restart;
 use super::single;
-use super::table::{self, Route};
+use super::table::Route;
 use super::trust;
 use super::types::{
-    CheckRow, ErrorBody, NewToken, RemoveBody, ResolveBody, RolloutBody, RolloutWord, RoundTripsRow, ScaleBody,
-    TokenBody, WhatIfBody, WrittenBody, status_of,
+    CheckRow, NewToken, RemoveBody, ResolveBody, RolloutBody, RolloutWord, RoundTripsRow, ScaleBody, TokenBody,
+    WhatIfBody, WrittenBody,
 };
 use super::volumes;
 use super::{Context, MAX_READERS};
 use crate::clock;
 use crate::doctor::{self, Examined};
 use crate::names::RESOLV_CONF;
+use crate::read;
 use crate::relay::{self, Part, Trips};
 use crate::resolvers;
 use crate::setup;
@@ -70,20 +73,20 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (head, body) = request.into_parts();
+    let path = head.uri.path();
+    let Some((route, id)) = Route::of(&head.method, path) else { return Ok(refuse_unknown(&head.method, path)) };
     let result = async {
-        let path = head.uri.path();
-        let (route, id) = Route::of(&head.method, path).ok_or_else(|| unknown(&head.method, path))?;
         let query = Query::of(&head.uri)?;
         if let Some(hlc) = query.number("at_least")? {
             let request = Request::AtLeast { hlc: Hlc(hlc), timeout: CATCH_UP };
             context.door.request(Asker::default(), request).await?;
         }
         match route {
-            Route::List(listing) => list(&context, listing).await,
+            Route::List(listing) => list(&context, listing, &query).await,
             Route::Doctor => json(StatusCode::OK, &doctor(&context).await?),
             Route::ResolveName => resolve_name(&context, &query).await,
             Route::Zone => zone(&context).await,
-            Route::OpenApi => json(StatusCode::OK, &table::openapi()),
+            Route::OpenApi => json(StatusCode::OK, &openapi::document()),
             Route::Events => events(&context, query.flag("follow")?).await,
             Route::Logs => logs(&context, &query).await,
             Route::Exec => exec::exec(&context, &by, body).await,
@@ -115,8 +118,11 @@ where
     Ok(result.await.unwrap_or_else(|problem| refuse(&problem)))
 }
 
-async fn list(context: &Arc<Context>, listing: Listing) -> Result<Answer, Problem> {
-    let body = Bytes::from(context.door.list(listing).await?);
+async fn list(context: &Arc<Context>, listing: Listing, query: &Query) -> Result<Answer, Problem> {
+    let body = Bytes::from(match (listing, query.text("service")) {
+        (Listing::Allocations, Some(service)) => context.door.allocations_of(read::service_key(service)?).await?,
+        _ => context.door.list(listing).await?,
+    });
     if listing == Listing::Metrics {
         return Ok(whole("text/plain; version=0.0.4", body));
     }
@@ -126,6 +132,7 @@ async fn list(context: &Arc<Context>, listing: Listing) -> Result<Answer, Proble
 async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
     let Examined { mut checks, dns, zone, cluster } = context.door.examine().await?;
     let (settings, bound) = (&context.settings, context.net.local_addr());
+    doctor::add_free_space(&mut checks, &settings.data_dir).await;
     let at = context.at.ip();
     let now = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(at)).await;
     checks.push(doctor::address(at, now.ip()));
@@ -406,13 +413,6 @@ pub(super) fn problem(kind: ProblemKind, text: String) -> Problem {
     Problem { kind, text }
 }
 
-fn unknown(method: &Method, path: &str) -> Problem {
-    problem(
-        ProblemKind::NotFound,
-        format!("there is nothing to {method} at {path}; GET /v1/openapi.json lists what there is"),
-    )
-}
-
 fn fault(reply: &Reply) -> Problem {
     tracing::error!(?reply, "the core answered something else than what was asked");
     problem(ProblemKind::Unavailable, "the agent has a fault; its log says more".into())
@@ -423,7 +423,7 @@ pub(super) fn json<T: Serialize>(status: StatusCode, value: &T) -> Result<Answer
     Ok(document(status, text.into()))
 }
 
-fn document(status: StatusCode, body: Bytes) -> Answer {
+pub(super) fn document(status: StatusCode, body: Bytes) -> Answer {
     let mut answer = whole("application/json", body);
     *answer.status_mut() = status;
     answer
@@ -436,29 +436,6 @@ fn whole(kind: &'static str, body: Bytes) -> Answer {
 fn streaming(kind: &'static str, body: impl Body<Data = Bytes, Error = io::Error> + Send + 'static) -> Answer {
     let mut answer = Response::new(UnsyncBoxBody::new(body));
     answer.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
-    answer
-}
-
-/// The error document: what was wrong, and after the last semicolon what to do about it.
-fn refuse(problem: &Problem) -> Answer {
-    let (error, remedy) = match problem.text.rsplit_once("; ") {
-        Some((error, remedy)) => (error.to_owned(), remedy.to_owned()),
-        None => (problem.text.clone(), String::new()),
-    };
-    let kind = match problem.kind {
-        ProblemKind::BadRequest => "bad-request",
-        ProblemKind::NotFound => "not-found",
-        ProblemKind::Denied => "denied",
-        ProblemKind::TooMany => "too-many",
-        ProblemKind::Unavailable => "unavailable",
-        ProblemKind::TimedOut => "timed-out",
-    };
-    let body = serde_json::to_vec(&ErrorBody { error, kind: kind.into(), remedy }).unwrap_or_default();
-    let status = StatusCode::from_u16(status_of(problem.kind)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut answer = document(status, body.into());
-    if problem.kind == ProblemKind::TooMany {
-        answer.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
-    }
     answer
 }
 
@@ -485,15 +462,5 @@ mod tests {
             assert!(stack_name(text).is_ok() && new_stack(text).is_err(), "{text}");
         }
         assert!(new_stack("my_shop-2").is_ok() && new_stack("a b").is_err());
-    }
-
-    #[test]
-    fn an_error_says_what_and_what_to_do() {
-        let refused = refuse(&problem(ProblemKind::NotFound, "there is no service x; dunlin services".into()));
-        assert_eq!(refused.status(), StatusCode::NOT_FOUND);
-        assert!(refused.headers().get(header::RETRY_AFTER).is_none());
-        let refused = refuse(&problem(ProblemKind::TooMany, "too many writes; try again in 1 s".into()));
-        assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
-        assert!(refused.headers().get(header::RETRY_AFTER).is_some());
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -17,7 +18,7 @@ const MAX_FRAME: usize = 256 * 1024;
 const HEAD: usize = 5;
 
 /// `POST /v1/exec`, the first line: a command inside a replica.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExecBody {
     /// The id of an allocation that runs, as `GET /v1/allocations` tells it.
     pub allocation: String,
@@ -46,7 +47,7 @@ impl fmt::Debug for ExecBody {
 }
 
 /// The size of a terminal, in characters.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Size {
     /// How wide.
     pub columns: u16,

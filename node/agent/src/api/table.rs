@@ -1,8 +1,7 @@
 //! Every route of the API, once: requests are dispatched by this table, and the OpenAPI document is made of it, so that the
-//! two cannot drift apart.
+//! two cannot drift apart. [`openapi`](super::openapi) has the types of each route's body and answer.
 
 use hyper::Method;
-use serde_json::{Map, Value, json};
 
 use super::call::Listing;
 
@@ -42,15 +41,12 @@ pub(super) enum Route {
 /// Where Prometheus looks; all else is under `/v1`.
 pub(super) const METRICS: &str = "/metrics";
 /// What the rest of a path stands for in the table.
-const ID: &str = "{id}";
+pub(super) const ID: &str = "{id}";
 /// The write for which an answer waits: every read of what the flock holds takes it.
 const AT_LEAST: (&str, &str, bool) = ("at_least", "integer", false);
-/// How many nodes have to have a write, and how long its answer waits for them.
-const ACK: (&str, &str, bool) = ("ack", "", false);
-const WITHIN: (&str, &str, bool) = ("timeout_ms", "integer", false);
 
 /// Method, path, answer.
-const ROUTES: &[(Method, &str, Route)] = &[
+pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, METRICS, Route::List(Listing::Metrics)),
     (Method::GET, "/v1/allocations", Route::List(Listing::Allocations)),
     (Method::POST, "/v1/ca/rotate", Route::RotateAuthority),
@@ -91,21 +87,30 @@ const ROUTES: &[(Method, &str, Route)] = &[
     (Method::POST, "/v1/whatif", Route::WhatIf),
 ];
 
+/// The routes at a path, each with its method and the text that stands for `{id}`.
+fn routes_at(path: &str) -> impl Iterator<Item = (&'static Method, Route, &str)> {
+    let path = path.trim_end_matches('/');
+    ROUTES.iter().filter_map(move |(method, pattern, route)| {
+        let id = match pattern.strip_suffix(ID) {
+            Some(before) => path.strip_prefix(before).filter(|id| !id.is_empty() && !id.contains('/'))?,
+            None => (path == *pattern).then_some("")?,
+        };
+        Some((method, *route, id))
+    })
+}
+
 impl Route {
     /// The route of a request, and what stands for `{id}` in its path.
     pub(super) fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
-        let path = path.trim_end_matches('/');
-        let fits = |(verb, pattern, route): &(Method, &str, Self)| {
-            let rest = match pattern.strip_suffix(ID) {
-                Some(before) => path.strip_prefix(before).filter(|id| !id.is_empty() && !id.contains('/'))?,
-                None => (path == *pattern).then_some("")?,
-            };
-            (verb == method).then_some((*route, rest))
-        };
-        ROUTES.iter().find_map(fits)
+        routes_at(path).find(|(verb, ..)| *verb == method).map(|(_, route, id)| (route, id))
     }
 
-    const fn about(self) -> &'static str {
+    /// The methods that a path takes; none if the path is unknown.
+    pub(super) fn methods_at(path: &str) -> Vec<&'static str> {
+        routes_at(path).map(|(method, ..)| method.as_str()).collect()
+    }
+
+    pub(super) const fn about(self) -> &'static str {
         match self {
             Self::List(Listing::Nodes) => "Nodes, their state and their room",
             Self::List(Listing::Services) => "Services in force",
@@ -153,9 +158,10 @@ impl Route {
     }
 
     /// Parameters of the query: name, type, whether it must be given.
-    const fn query(self) -> &'static [(&'static str, &'static str, bool)] {
+    pub(super) const fn query(self) -> &'static [(&'static str, &'static str, bool)] {
         match self {
             Self::List(Listing::Metrics) | Self::OpenApi | Self::RoundTrips => &[],
+            Self::List(Listing::Allocations) => &[("service", "string", false), AT_LEAST],
             Self::List(_) | Self::Doctor | Self::Zone | Self::Plan | Self::WhatIf => &[AT_LEAST],
             Self::ResolveName => &[("name", "string", true), AT_LEAST],
             Self::Events => &[("follow", "boolean", false), AT_LEAST],
@@ -180,148 +186,12 @@ impl Route {
             Self::NewToken | Self::RemoveToken | Self::RotateAuthority => &[],
         }
     }
-
-    /// Fields of the body: name, type, whether it must be given. None: there is no body.
-    const fn body(self) -> Option<&'static [(&'static str, &'static str, bool)]> {
-        Some(match self {
-            Self::Plan => &[
-                ("stack", "string", true),
-                ("services", "object", true),
-                ("paths", "object", false),
-                ("policies", "object", false),
-            ],
-            Self::WhatIf => &[("changes", "array", true)],
-            Self::Exec => &[
-                ("allocation", "string", true),
-                ("command", "array", true),
-                ("environment", "object", false),
-                ("user", "string", false),
-                ("working_dir", "string", false),
-                ("terminal", "object", false),
-            ],
-            Self::Deploy => &[
-                ("stack", "string", true),
-                ("services", "object", true),
-                ("paths", "object", false),
-                ("waves", "object", false),
-                ("policies", "object", false),
-                ACK,
-                WITHIN,
-            ],
-            Self::Add => {
-                &[("stack", "string", true), ("name", "string", true), ("specification", "object", true), ACK, WITHIN]
-            }
-            Self::Drop => &[("service", "string", true), ACK, WITHIN],
-            Self::Scale => &[("service", "string", true), ("replicas", "integer", true), ACK, WITHIN],
-            Self::Restart => &[("services", "array", true), ACK, WITHIN],
-            Self::Rollout => &[("service", "string", true), ("order", "object", true), ACK, WITHIN],
-            Self::Remove => &[("stack", "string", true), ACK, WITHIN],
-            Self::Resolve => &[("what", "string", true), ("keep", "string", true), ACK, WITHIN],
-            Self::OrderNode => &[
-                ("node", "string", true),
-                ("order", "string", true),
-                ("deadline_ms", "integer", false),
-                ("set", "array", false),
-                ("remove", "array", false),
-                ACK,
-                WITHIN,
-            ],
-            Self::RemoveNode => &[("node", "string", true), ("compromised", "boolean", false), ACK, WITHIN],
-            Self::NewToken => &[("label", "string", false), ("ttl_s", "integer", true), ("uses", "integer", false)],
-            Self::List(_)
-            | Self::Doctor
-            | Self::ResolveName
-            | Self::Zone
-            | Self::Events
-            | Self::Explain
-            | Self::Logs
-            | Self::RoundTrips
-            | Self::OpenApi
-            | Self::RemoveToken
-            | Self::RemoveVolume
-            | Self::HouseVolume
-            | Self::NewVoters
-            | Self::RotateAuthority => return None,
-        })
-    }
-
-    const fn media(self) -> &'static str {
-        match self {
-            Self::List(Listing::Metrics) => "text/plain",
-            Self::Zone => "text/dns",
-            Self::Logs | Self::Exec => "application/octet-stream",
-            _ => "application/json",
-        }
-    }
-}
-
-/// The document of OpenAPI 3.1.
-pub(super) fn openapi() -> Value {
-    let mut paths: Map<String, Value> = Map::new();
-    for (method, path, route) in ROUTES {
-        let entry = paths.entry(*path).or_insert_with(|| json!({}));
-        if let Value::Object(verbs) = entry {
-            verbs.insert(method.as_str().to_lowercase(), operation(path, *route));
-        }
-    }
-    json!({
-        "openapi": "3.1.0",
-        "info": {"title": "dunlin", "version": env!("CARGO_PKG_VERSION"),
-            "description": "Served on the unix socket in the agent's data directory. Field names of documents: the book's page `JSON documents`."},
-        "paths": paths,
-        "components": {"schemas": {
-            "Ack": {"description": "How many nodes must have the write on disk: one more where there is one (default), all, or so many in sum.",
-                "oneOf": [{"enum": ["default", "all"]}, {"type": "object", "properties": {"nodes": {"type": "integer"}}}]},
-            "Error": object(&[("error", "string", true), ("kind", "string", true), ("remedy", "string", true)]),
-        }},
-    })
-}
-
-fn operation(path: &str, route: Route) -> Value {
-    let parameter = |(name, kind, required): &(&str, &str, bool)| json!({"name": name, "in": "query", "required": required, "schema": {"type": kind}});
-    let mut parameters: Vec<Value> = route.query().iter().map(parameter).collect();
-    if path.ends_with(ID) {
-        parameters.push(json!({"name": "id", "in": "path", "required": true, "schema": {"type": "string"}}));
-    }
-    let error = json!({"description": "Refused: what was wrong, and what to do",
-        "content": {"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}}});
-    let status = if route == Route::NewToken { "201" } else { "200" };
-    let mut operation = json!({
-        "summary": route.about(),
-        "parameters": parameters,
-        "responses": {"default": error, status: {"description": "Done", "content": {route.media(): {}}}},
-    });
-    if let (Some(fields), Value::Object(parts)) = (route.body(), &mut operation) {
-        let body = json!({"required": true, "content": {"application/json": {"schema": object(fields)}}});
-        parts.insert("requestBody".to_owned(), body);
-    }
-    operation
-}
-
-/// A schema of named fields; one without a type is an [`Ack`](dunlin_core::face::Ack).
-fn object(fields: &[(&str, &str, bool)]) -> Value {
-    let schema = |kind: &str| {
-        if kind.is_empty() { json!({"$ref": "#/components/schemas/Ack"}) } else { json!({"type": kind}) }
-    };
-    let properties: Map<String, Value> =
-        fields.iter().map(|(name, kind, _)| ((*name).to_owned(), schema(kind))).collect();
-    let required: Vec<&str> = fields.iter().filter(|(.., required)| *required).map(|(name, ..)| *name).collect();
-    json!({"type": "object", "properties": properties, "required": required})
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use dunlin_core::face::Ack;
-    use serde::Serialize;
-
     use super::*;
-    use crate::api::session::ExecBody;
-    use crate::api::types::{
-        DeployBody, DropBody, OrderNodeBody, OrderWord, PlanBody, RemoveBody, RemoveNodeBody, ResolveBody, RestartBody,
-        RolloutBody, RolloutWord, ScaleBody, TokenBody,
-    };
+    use crate::api::openapi::document;
 
     #[test]
     fn a_request_finds_its_route_by_method_and_path() {
@@ -334,7 +204,7 @@ mod tests {
 
     #[test]
     fn the_document_has_every_route_with_its_parameters() {
-        let document = openapi();
+        let document = document();
         for (method, path, route) in ROUTES {
             let operation = &document["paths"][path][method.as_str().to_lowercase()];
             assert_eq!(operation["summary"], route.about(), "{path}");
@@ -349,73 +219,6 @@ mod tests {
         for (method, path, route) in ROUTES {
             let is_read = method == Method::GET || matches!(route, Route::Plan | Route::WhatIf);
             assert_eq!(route.query().contains(&AT_LEAST), is_read && !others.contains(route), "{method} {path}");
-        }
-    }
-
-    fn fields<T: Serialize>(body: &T) -> Vec<String> {
-        let value = serde_json::to_value(body).expect("a body");
-        value.as_object().expect("an object").keys().cloned().collect()
-    }
-
-    #[test]
-    fn the_document_names_the_fields_that_bodies_have() {
-        let (ack, timeout_ms) = (Ack::Default, 1);
-        let (stack, services, policies) = (String::new(), BTreeMap::new(), BTreeMap::new());
-        let bodies = [
-            (Route::Plan, fields(&PlanBody { stack, services, paths: BTreeMap::new(), policies })),
-            (
-                Route::Deploy,
-                fields(&DeployBody {
-                    stack: String::new(),
-                    services: BTreeMap::new(),
-                    policies: BTreeMap::new(),
-                    paths: BTreeMap::new(),
-                    waves: None,
-                    ack,
-                    timeout_ms,
-                }),
-            ),
-            (Route::Drop, fields(&DropBody { service: String::new(), ack, timeout_ms })),
-            (Route::Scale, fields(&ScaleBody { service: String::new(), replicas: 1, ack, timeout_ms })),
-            (Route::Restart, fields(&RestartBody { services: Vec::new(), ack, timeout_ms })),
-            (
-                Route::Rollout,
-                fields(&RolloutBody { service: String::new(), order: RolloutWord::Pause, ack, timeout_ms }),
-            ),
-            (Route::Remove, fields(&RemoveBody { stack: String::new(), ack, timeout_ms })),
-            (Route::Resolve, fields(&ResolveBody { what: String::new(), keep: String::new(), ack, timeout_ms })),
-            (Route::RemoveNode, fields(&RemoveNodeBody { node: String::new(), compromised: false, ack, timeout_ms })),
-            (
-                Route::OrderNode,
-                fields(&OrderNodeBody {
-                    node: String::new(),
-                    order: OrderWord::Drain,
-                    deadline_ms: None,
-                    set: Vec::new(),
-                    remove: Vec::new(),
-                    ack,
-                    timeout_ms,
-                }),
-            ),
-            (Route::NewToken, fields(&TokenBody { label: String::new(), ttl_s: 1, uses: None })),
-            (
-                Route::Exec,
-                fields(&ExecBody {
-                    allocation: String::new(),
-                    command: Vec::new(),
-                    environment: BTreeMap::new(),
-                    user: None,
-                    working_dir: None,
-                    terminal: None,
-                }),
-            ),
-        ];
-        for (route, mut expected) in bodies {
-            let mut named: Vec<String> =
-                route.body().expect("a body").iter().map(|(name, ..)| (*name).to_owned()).collect();
-            named.sort();
-            expected.sort();
-            assert_eq!(named, expected, "{route:?}");
         }
     }
 }

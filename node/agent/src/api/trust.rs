@@ -40,7 +40,7 @@ pub(super) async fn remove_node(context: &Arc<Context>, by: &Asker, body: Remove
 
 async fn remove(context: &Context, by: &Asker, body: RemoveNodeBody) -> Result<Answer, Problem> {
     let RemoveNodeBody { node, compromised, ack, timeout_ms } = body;
-    let meant = context.door.node(node).await?;
+    let meant = context.door.node_to_remove(node).await?;
     let (id, name) = (meant.known.node, meant.known.name.clone());
     if id == context.me {
         let text = format!("{name} is the node that you ask, and it cannot remove itself; ask another node");

@@ -3,30 +3,39 @@
 //! The CLI uses these same types, so the two cannot drift apart. The routes are in the table from which
 //! `GET /v1/openapi.json` is made.
 
+mod event;
+
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Ack, Event, EventKind, ProblemKind};
+use dunlin_core::face::{Ack, ProblemKind};
+use dunlin_core::query::ModelObject;
 use dunlin_core::query::ask::Change;
 use dunlin_core::storage::LocalPath;
-use dunlin_gossip::face::{MemberReason, MemberState, NoticeLevel};
 use dunlin_gossip::model::{RolloutPolicy, Service, ServiceName, Waves};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use event::EventRow;
+
 /// `POST /v1/deploy`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DeployBody {
     /// The stack's name.
     pub stack: String,
     /// Everything in it.
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub services: BTreeMap<ServiceName, Service>,
     /// What the deploying host has at each mounted path. Without an entry a path is mounted as it stands.
     #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub paths: BTreeMap<String, LocalPath>,
     /// Whether some nodes act on it before the others; none: all at once.
     #[serde(default)]
+    #[schemars(with = "Option<ModelObject>")]
     pub waves: Option<Waves>,
     /// How each goes over to a new revision, where that was said.
     #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
     /// When to answer.
     #[serde(default)]
@@ -37,35 +46,39 @@ pub struct DeployBody {
 }
 
 /// `POST /v1/plan`: what a deploy would do.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlanBody {
     /// The stack's name.
     pub stack: String,
     /// Everything in it.
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub services: BTreeMap<ServiceName, Service>,
     /// What the deploying host has at each mounted path. Without an entry a path is mounted as it stands.
     #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub paths: BTreeMap<String, LocalPath>,
     /// How each goes over to a new revision, where that was said.
     #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
 }
 
 /// `POST /v1/whatif`: what changes of the flock would do.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WhatIfBody {
     /// Changes, taken together.
     pub changes: Vec<Change>,
 }
 
 /// `POST /v1/services`: one service beside what its stack has already.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AddBody {
     /// The stack's name.
     pub stack: String,
     /// The service's name.
     pub name: String,
     /// What it is.
+    #[schemars(with = "ModelObject")]
     pub specification: Service,
     /// When to answer.
     #[serde(default)]
@@ -76,7 +89,7 @@ pub struct AddBody {
 }
 
 /// `POST /v1/services/remove`: one service of a stack.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DropBody {
     /// `stack/service`, or `service` where that is unambiguous.
     pub service: String,
@@ -89,7 +102,7 @@ pub struct DropBody {
 }
 
 /// `POST /v1/scale`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ScaleBody {
     /// `stack/service`, or `service` where that is unambiguous.
     pub service: String,
@@ -104,7 +117,7 @@ pub struct ScaleBody {
 }
 
 /// `POST /v1/restart`: starts all replicas anew.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RestartBody {
     /// Each a `stack/service`, a `service` where that is unambiguous, or a `stack`.
     pub services: Vec<String>,
@@ -117,7 +130,7 @@ pub struct RestartBody {
 }
 
 /// The answer to `POST /v1/restart`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Restarted {
     /// Which start anew, as `stack/service`.
     pub services: Vec<String>,
@@ -127,7 +140,7 @@ pub struct Restarted {
 }
 
 /// `POST /v1/rollouts`: says something about one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutBody {
     /// `stack/service`, or `service` where that is unambiguous.
     pub service: String,
@@ -142,7 +155,7 @@ pub struct RolloutBody {
 }
 
 /// What can be said about a rollout.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RolloutWord {
     /// No further slot has its turn.
@@ -159,7 +172,7 @@ pub enum RolloutWord {
 }
 
 /// `POST /v1/remove`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveBody {
     /// The stack's name.
     pub stack: String,
@@ -172,7 +185,7 @@ pub struct RemoveBody {
 }
 
 /// `POST /v1/conflicts`: settles one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ResolveBody {
     /// As `GET /v1/conflicts` names it, or without the stack where that is unambiguous.
     pub what: String,
@@ -187,7 +200,7 @@ pub struct ResolveBody {
 }
 
 /// `POST /v1/nodes/remove`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveNodeBody {
     /// Its name, its id or the beginning of one.
     pub node: String,
@@ -203,7 +216,7 @@ pub struct RemoveNodeBody {
 }
 
 /// What can be ordered of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OrderWord {
     /// Nothing new comes.
@@ -221,7 +234,7 @@ pub enum OrderWord {
 }
 
 /// `POST /v1/nodes/order`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OrderNodeBody {
     /// Its name, its id or the beginning of one.
     pub node: String,
@@ -245,7 +258,7 @@ pub struct OrderNodeBody {
 }
 
 /// The answer to `POST /v1/nodes/order`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct OrderedNode {
     /// The node.
     pub id: String,
@@ -257,7 +270,7 @@ pub struct OrderedNode {
 }
 
 /// The answer to `POST /v1/nodes/remove`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RemovedNode {
     /// The removed node.
     pub id: String,
@@ -271,7 +284,7 @@ pub struct RemovedNode {
 }
 
 /// What was done about a compromised node, and what is left to look at.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Aftermath {
     /// Whom it let in, or a token that it issued: each may be somebody else's.
     pub admitted: Vec<Admitted>,
@@ -282,7 +295,7 @@ pub struct Aftermath {
 }
 
 /// The answer to `POST /v1/ca/rotate`: a change of authority that has begun.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Rotation {
     /// SHA-256 of the old authority's certificate.
     pub from: String,
@@ -296,7 +309,7 @@ pub struct Rotation {
 }
 
 /// A node that a compromised one let in.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Admitted {
     /// Its id.
     pub id: String,
@@ -311,7 +324,7 @@ pub struct Admitted {
 }
 
 /// `POST /v1/tokens`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TokenBody {
     /// What it is for, in its maker's words.
     #[serde(default)]
@@ -324,7 +337,7 @@ pub struct TokenBody {
 }
 
 /// The answer to `POST /v1/tokens`: the only time that the token is shown.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct NewToken {
     /// Its public id, hexadecimal.
     pub id: String,
@@ -346,7 +359,7 @@ impl std::fmt::Debug for NewToken {
 }
 
 /// The answer to a write.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WrittenBody {
     /// Its stamp; `at_least` takes it at any node.
     pub hlc: u64,
@@ -375,7 +388,7 @@ impl WrittenBody {
 }
 
 /// What a check of `GET /v1/doctor` came to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     /// Well.
@@ -387,7 +400,7 @@ pub enum Verdict {
 }
 
 /// One row of `GET /v1/doctor`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CheckRow {
     /// What was looked at.
     pub check: String,
@@ -400,11 +413,12 @@ pub struct CheckRow {
 }
 
 /// Any error's document.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Error")]
 pub struct ErrorBody {
     /// What was wrong.
     pub error: String,
-    /// What kind: `bad-request`, `not-found`, `denied`, `unavailable`, `timed-out`.
+    /// What kind: `bad-request`, `not-found`, `method-not-allowed`, `denied`, `too-many`, `unavailable`, `timed-out`.
     pub kind: String,
     /// What to do about it; empty if the error says it all.
     #[serde(default)]
@@ -429,7 +443,7 @@ const fn default_timeout_ms() -> u64 {
 }
 
 /// A row of `GET /v1/round-trips`: what one agent has measured.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RoundTripsRow {
     /// The agent's node.
     pub node: String,
@@ -437,61 +451,6 @@ pub struct RoundTripsRow {
     pub rtt_us: BTreeMap<String, u64>,
     /// Why it did not say; null if it did.
     pub error: Option<String>,
-}
-
-/// One row of `GET /v1/events`, and one `data:` line of its stream.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct EventRow {
-    /// When, by the node's wall clock (milliseconds since 1970).
-    pub at: u64,
-    /// `info`, `warn` or `error`.
-    pub level: String,
-    /// `member`, `desired`, `claim`, `allocation`, `refusal`, `trust` or `node`.
-    pub kind: String,
-    /// The name of the node it is about, or its id while its name is unknown.
-    pub node: Option<String>,
-    /// `stack/service`.
-    pub service: Option<String>,
-    /// `stack/service.slot`.
-    pub replica: Option<String>,
-    /// Of a member's change, what it is now: `alive`, `suspect`, `down` or `left`.
-    pub state: Option<MemberState>,
-    /// And why: `joined`, `refuted`, `silence`, `refusal`, `gossip`, `left`, `removed` or `forgotten`.
-    pub reason: Option<MemberReason>,
-    /// In words.
-    pub text: String,
-}
-
-impl EventRow {
-    /// The row of an event about a node of this name.
-    #[must_use]
-    pub fn new(event: &Event, node: Option<String>) -> Self {
-        let level = match event.level {
-            NoticeLevel::Info => "info",
-            NoticeLevel::Warn => "warn",
-            NoticeLevel::Error => "error",
-        };
-        let kind = match event.kind {
-            EventKind::Member => "member",
-            EventKind::Desired => "desired",
-            EventKind::Claim => "claim",
-            EventKind::Allocation => "allocation",
-            EventKind::Refusal => "refusal",
-            EventKind::Trust => "trust",
-            EventKind::Node => "node",
-        };
-        Self {
-            at: event.at.0,
-            level: level.into(),
-            kind: kind.into(),
-            node: node.or_else(|| event.node.map(|n| n.to_string())),
-            service: event.service.as_ref().map(ToString::to_string),
-            replica: event.replica.as_ref().map(ToString::to_string),
-            state: event.member.map(|(state, _)| state),
-            reason: event.member.map(|(_, reason)| reason),
-            text: event.text.clone(),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -17,12 +17,13 @@ use super::listing::text;
 use super::output::{follow_from, has_ended, newest, path, patiently};
 use super::{Done, project, write};
 use crate::args::Run;
-use crate::client::Client;
+use crate::client::{Client, percent};
 use crate::failure::Failure;
 use crate::render;
 
-/// Pause between two looks.
+/// Pause between two looks. It doubles while nothing changes, up to the longest; the end of the output cuts it short.
 const LOOK: Duration = Duration::from_millis(100);
+const LONGEST_LOOK: Duration = Duration::from_secs(1);
 /// Once it has ended, output that is still on its way comes with pauses shorter than this.
 const REST: Duration = Duration::from_millis(300);
 /// Pieces of output that wait for a slow terminal before the reader waits too.
@@ -160,6 +161,8 @@ struct Reading {
 /// A job whose output is printed as it comes.
 struct Following<'a> {
     client: &'a Client,
+    /// The path that lists the allocations of this job alone.
+    listing: String,
     replica: String,
     reading: Option<Reading>,
     pieces: (mpsc::SyncSender<Piece>, mpsc::Receiver<Piece>),
@@ -169,24 +172,28 @@ struct Following<'a> {
 impl<'a> Following<'a> {
     fn new(client: &'a Client, service: &str) -> Self {
         let pieces = mpsc::sync_channel(BACKLOG);
-        Self { client, replica: format!("{service}.1"), reading: None, pieces, said: String::new() }
+        let listing = format!("allocations?service={}", percent(service));
+        Self { client, listing, replica: format!("{service}.1"), reading: None, pieces, said: String::new() }
     }
 
     /// Prints until it has ended; its exit code, or none if it is late, nothing of it has ever run, and no node takes it: the
     /// flock counts its time from its start.
     fn until_its_end(&mut self, hlc: u64, late: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
-        let mut path = format!("allocations?at_least={hlc}");
+        let mut path = format!("{}&at_least={hlc}", self.listing);
+        let (mut pause, mut last) = (LOOK, Value::Null);
         loop {
             let rows: Vec<Value> = patiently(self.client, &path)?;
-            "allocations".clone_into(&mut path);
+            path.clone_from(&self.listing);
             let Some(row) = newest(&rows, &self.replica) else {
                 return Err(Failure::failed(format!("{} was removed before it had ended", self.replica)));
             };
             self.look(row);
-            self.print_for(LOOK)?;
             if row["ended_ms"].is_u64() {
                 return self.finish(row).map(Some);
             }
+            pause = if *row == last { (pause * 2).min(LONGEST_LOOK) } else { LOOK };
+            last.clone_from(row);
+            self.print_for(pause)?;
             let is_late = late.is_some_and(|late| late <= Instant::now());
             if is_late && self.reading.is_none() && is_refused(row) {
                 return Ok(None);
@@ -230,8 +237,8 @@ impl<'a> Following<'a> {
         });
     }
 
-    /// Prints what comes, until nothing has come for so long.
-    fn print_for(&mut self, pause: Duration) -> Result<(), Failure> {
+    /// Prints what comes, until nothing has come for so long. Waits at most [`LOOK`] once the output has ended.
+    fn print_for(&mut self, mut pause: Duration) -> Result<(), Failure> {
         loop {
             match self.pieces.1.recv_timeout(pause) {
                 Ok((id, piece)) => {
@@ -239,6 +246,9 @@ impl<'a> Following<'a> {
                         reading.broke_off |= piece.is_none();
                         let piece = piece.unwrap_or_default();
                         reading.is_over = piece.is_empty();
+                        if reading.is_over {
+                            pause = pause.min(LOOK);
+                        }
                         reading.printed += piece.len();
                         render::print(&piece)?;
                     }
@@ -258,7 +268,8 @@ impl<'a> Following<'a> {
         }
         let (phase, detail) = (text(row, "phase"), text(row, "detail"));
         let code = row["exit_code"].as_i64().and_then(|code| u8::try_from(code & 0xff).ok());
-        if phase == "exited" {
+        // An older agent may list the end with the phase that the allocation had before.
+        if phase == "exited" || row["exit_code"] == 0 {
             return Ok(ExitCode::SUCCESS);
         }
         match code {
@@ -378,6 +389,19 @@ mod tests {
             let (found, trouble) = following.rest("1");
             assert_eq!((found.as_slice(), trouble.is_some()), (rest.as_bytes(), is_cut), "{trouble:?}");
         }
+        std::fs::remove_dir_all(&dir).expect("it was made");
+    }
+
+    #[test]
+    fn exit_code_zero_is_success_while_the_phase_lags_behind() {
+        const ENDED: &str =
+            r#"[{"id": "1", "replica": "shop/x.1", "phase": "running", "ended_ms": 5, "exit_code": 0, "epoch": 1}]"#;
+        let dir = std::env::temp_dir().join(format!("dunlin-lags-{}", std::process::id()));
+        let asked = agent(&dir, |asked| Some(if asked.contains("allocations") { ENDED } else { "" }.to_owned()));
+        let code = Following::new(&Client::new(&dir), "shop/x").until_its_end(7, None).expect("it ended well");
+        assert_eq!(code, Some(ExitCode::SUCCESS));
+        let first = asked.recv().expect("a request");
+        assert!(first.contains("allocations?service=shop/x&"), "only its own rows are read: {first}");
         std::fs::remove_dir_all(&dir).expect("it was made");
     }
 

@@ -25,7 +25,7 @@ pub const UNNAMED_RUN: &str = "run-";
 pub struct RequestId(pub u64);
 
 /// How many *other* nodes must have a write on their disks before it is acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Ack {
     /// One more where there is one alive.

@@ -18,7 +18,7 @@ use super::rank::Rank;
 use super::room::Room;
 
 /// How good a candidate is; smaller is better, the first difference decides.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize, schemars::JsonSchema)]
 pub struct Score {
     /// The weights of the affinities that would not be met.
     pub unmet: u64,

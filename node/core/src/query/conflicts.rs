@@ -13,6 +13,7 @@ use dunlin_gossip::id::hex;
 use dunlin_gossip::model::{Home, NodeOrders, Rollout, Service, StackManifest};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -24,7 +25,7 @@ use crate::view::{merged_orders, merged_rollout};
 const ANEW: &str = "spec.later.starting.anew";
 
 /// A register with more than one value.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct ConflictRow {
     /// `stack/service`, or the stack, or `rollout:stack/service`, or `volume:NAME`, or `node:NAME`; of other kinds the
     /// register's key.
@@ -36,7 +37,7 @@ pub struct ConflictRow {
 }
 
 /// One of the values.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct VersionRow {
     /// Names it: the hash of its record.
     pub version: String,
@@ -60,7 +61,7 @@ pub struct VersionRow {
 }
 
 /// A field in which two versions differ.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct FieldRow {
     /// Its path, as `spec.environment.VERSION`.
     pub field: String,

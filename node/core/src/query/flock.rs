@@ -13,13 +13,15 @@ use dunlin_gossip::model::{
     Constraint, DeviceGroup, Exec, Probe, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackName, VolumeName,
     Workload,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ModelObject;
 use super::volumes::home_name;
 use crate::engine::Node;
 
 /// Nodes and services.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Flock {
     /// In the order of their names.
     pub nodes: Vec<FlockNode>,
@@ -28,7 +30,7 @@ pub struct Flock {
 }
 
 /// One node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FlockNode {
     /// Its name.
     pub name: String,
@@ -45,6 +47,7 @@ pub struct FlockNode {
     /// Bytes of disk; 0 where it states none.
     pub disk_bytes: u64,
     /// Devices.
+    #[schemars(with = "Vec<ModelObject>")]
     pub devices: Vec<DeviceGroup>,
     /// Nothing new comes to it.
     pub cordoned: bool,
@@ -55,15 +58,19 @@ pub struct FlockNode {
 }
 
 /// One service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct FlockService {
     /// Its stack.
+    #[schemars(with = "String")]
     pub stack: StackName,
     /// Its name there.
+    #[schemars(with = "String")]
     pub name: ServiceName,
     /// As it was deployed, without what it runs.
+    #[schemars(with = "ModelObject")]
     pub service: Service,
     /// How it goes over to a new revision.
+    #[schemars(with = "ModelObject")]
     pub rollout: RolloutPolicy,
     /// A job that is over.
     pub over: bool,

@@ -4,6 +4,7 @@
 //! answers for the whole cluster. Ids are lower-case hexadecimal; a service is `stack/service`, a replica
 //! `stack/service.slot`.
 
+mod allocations;
 pub mod ask;
 mod behind;
 mod conflicts;
@@ -18,36 +19,35 @@ pub mod trust;
 mod volumes;
 mod waves;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::{Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::face::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DeviceGroup, DriverKind, Finish, Phase, PortSpec, PublishedPort, Reach, ReplicaKey, Resources,
-    ServiceKey, ServiceSpec, Slot, StackManifest, StackName, Workload,
+    Allocation, DeviceGroup, DriverKind, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackManifest, StackName,
+    Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
+pub use allocations::{allocations, allocations_of};
 pub use conflicts::{ConflictRow, FieldRow, VersionRow, conflict_named, conflicts};
 pub use flock::{Flock, FlockNode, FlockService, flock};
 pub use logs::logs_of;
 pub use named::{NamedRow, named};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, rollouts, with_followers};
 pub use rows::{
-    AllocationRow, MemberCounts, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow, WaveRow,
+    AllocationRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow,
+    WaveRow,
 };
 pub use volumes::{VolumeRow, volumes};
 
-use behind::{follows, held_back};
-use miss::{Wait, all_reasons};
-use waves::{about_to_be, stays, wave_row, wave_text};
+use miss::Wait;
+use waves::{wave_row, wave_text};
 
-use crate::allocation::learn::learns;
 use crate::engine::Node;
 use crate::place::{self, Waiting};
 use crate::view::{InForce, View};
@@ -189,132 +189,6 @@ fn done(node: &Node, key: &ServiceKey, force: &InForce, wanted: usize) -> Option
 /// What moves to another node runs twice for a while, and is one replica.
 fn ready_replicas(live: &[&Allocation]) -> usize {
     live.iter().filter(|a| a.ready).map(|a| a.replica.slot).collect::<BTreeSet<_>>().len()
-}
-
-/// All allocations, and the replicas that wait for one, in the order of their names.
-#[must_use]
-pub fn allocations(node: &Node) -> Vec<AllocationRow> {
-    let view = node.view();
-    let mut rows: Vec<(ReplicaKey, AllocationRow)> = Vec::new();
-    let mut leaving = miss::leaving(node);
-    for (at, known) in view.nodes() {
-        for (id, alloc) in &known.allocations {
-            let leaves = leaving.remove(&(*at, *id));
-            rows.push((alloc.replica.clone(), allocation_row(node, *at, *id, alloc, leaves)));
-        }
-    }
-    let mut open = BTreeMap::new();
-    for (key, force) in view.services() {
-        open.extend(unclaimed(node, key, force).into_iter().map(|replica| (replica, force.clone())));
-        // Those whose nodes are gone.
-        let ends = view.finished(key).filter(|end| view.of_replica(&end.replica).all(|(.., a)| a.epoch != end.epoch));
-        rows.extend(ends.map(|end| (end.replica.clone(), finished_row(node, end))));
-    }
-    ask::keep_old(view, &mut open, |_| true);
-    let waiting = open.iter().zip(all_reasons(node, &open));
-    rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, &why))));
-    rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
-    rows.into_iter().map(|(_, row)| row).collect()
-}
-
-fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Option<String>) -> AllocationRow {
-    let view = node.view();
-    let own = node.owned.map.get(&id).map(|own| own.record.clone());
-    let record = own.or_else(|| {
-        let record = node.gossip().state().value(&RecordId::allocation(at, id))?;
-        record.read_as::<Allocation>()
-    });
-    let endpoint = alloc.endpoint.as_ref().map(|endpoint| {
-        let address = endpoint.instance.unwrap_or(endpoint.node);
-        let text = |p: &PublishedPort| {
-            let at = if p.reach == Reach::Node { Ipv4Addr::LOCALHOST.into() } else { address };
-            alloc::format!("{}/{}", SocketAddr::new(at, p.outer), p.protocol.as_str())
-        };
-        endpoint.ports.iter().map(text).collect()
-    });
-    let end = view.finish(&alloc.replica).filter(|end| end.epoch == alloc.epoch);
-    let reservation = if alloc.holds_room() { alloc.reservation } else { Resources::default() };
-    AllocationRow {
-        id: id.to_string(),
-        replica: replica_text(node, &alloc.replica),
-        service: alloc.replica.service.to_string(),
-        node: node_name(node, at),
-        node_id: at.to_string(),
-        phase: if view.stands(at) || !alloc.holds_room() { alloc.phase.as_str() } else { "lost" },
-        ready: alloc.ready && view.stands(at),
-        revision: alloc.revision.to_string(),
-        epoch: alloc.epoch.0,
-        endpoint: endpoint.unwrap_or_default(),
-        cpu_reserved_milli: reservation.cpu_milli,
-        memory_reserved_bytes: reservation.memory_bytes,
-        learnt: view.wanted(&alloc.replica).is_some_and(|force| {
-            let spec = &force.service.spec;
-            learns(spec) && force.revision == alloc.revision && alloc.reservation != spec.reservation
-        }),
-        restarts: record.as_ref().map_or(0, |r| r.restarts),
-        since_ms: record.as_ref().map_or(0, |r| r.since.0),
-        ended_ms: end.map(|end| end.at.0),
-        exit_code: end.and_then(|end| end.code),
-        detail: record
-            .map(|r| r.detail)
-            .filter(|detail| !detail.is_empty())
-            .or(leaves)
-            .or_else(|| held_back(node, at, alloc))
-            .or_else(|| follows(node, at, alloc))
-            .unwrap_or_else(|| stays(node, at, alloc)),
-    }
-}
-
-/// A slot of a job that ended on a node of which nothing is left.
-fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
-    let phase = if end.succeeded { Phase::Exited } else { Phase::Failed };
-    AllocationRow {
-        id: AllocId::of(&end.replica, end.epoch, end.node).to_string(),
-        replica: replica_text(node, &end.replica),
-        service: end.replica.service.to_string(),
-        node: node_name(node, end.node),
-        node_id: end.node.to_string(),
-        phase: phase.as_str(),
-        ready: false,
-        revision: end.revision.to_string(),
-        epoch: end.epoch.0,
-        endpoint: Vec::new(),
-        cpu_reserved_milli: 0,
-        memory_reserved_bytes: 0,
-        learnt: false,
-        restarts: 0,
-        since_ms: end.began.0,
-        ended_ms: Some(end.at.0),
-        exit_code: end.code,
-        detail: end.detail.clone(),
-    }
-}
-
-fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[String]) -> AllocationRow {
-    AllocationRow {
-        id: String::new(),
-        replica: replica_text(node, replica),
-        service: replica.service.to_string(),
-        node: String::new(),
-        node_id: String::new(),
-        phase: "waiting",
-        ready: false,
-        revision: force.revision.to_string(),
-        epoch: 0,
-        endpoint: Vec::new(),
-        cpu_reserved_milli: force.service.spec.reservation.cpu_milli,
-        memory_reserved_bytes: force.service.spec.reservation.memory_bytes,
-        learnt: false,
-        restarts: 0,
-        since_ms: 0,
-        ended_ms: None,
-        exit_code: None,
-        detail: match node.lease_trouble(replica) {
-            _ if !reasons.is_empty() => reasons.join("; "),
-            Some(trouble) => trouble,
-            None => about_to_be(node, replica),
-        },
-    }
 }
 
 /// How the answering node is.

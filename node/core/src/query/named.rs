@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::face::MemberState;
 use dunlin_gossip::model::{Allocation, Reach, ServiceKey};
 use dunlin_names::Instance;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::replica_text;
@@ -13,7 +14,7 @@ use crate::engine::Node;
 use crate::names;
 
 /// An allocation as names see it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct NamedRow {
     /// `stack/service.slot`.
     pub replica: String,

@@ -9,6 +9,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::behind::holds_up;
@@ -19,7 +20,7 @@ use crate::view::InForce;
 use crate::{dependency, rollout};
 
 /// A service's rollout.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct RolloutRow {
     /// `stack/service`.
     pub service: String,
@@ -58,7 +59,7 @@ pub struct RolloutRow {
 }
 
 /// A replica that failed its new revision.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct FailureRow {
     /// `stack/service.slot`.
     pub replica: String,
@@ -73,7 +74,7 @@ pub struct FailureRow {
 }
 
 /// A revision of a service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct RevisionRow {
     /// Its id, which `dunlin rollback --to` takes.
     pub revision: String,

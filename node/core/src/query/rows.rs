@@ -5,18 +5,23 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::face::MemberState;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::counts::Counts;
 
+/// Stands for a part of a specification in JSON schemas. The API does not promise the fields of these types.
+pub type ModelObject = serde_json::Map<String, serde_json::Value>;
+
 /// A node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct NodeRow {
     /// Its id.
     pub id: String,
     /// Its name; empty while its header has not arrived.
     pub name: String,
     /// `alive`, `suspect`, `down` or `left`; none if it was not heard of.
+    #[schemars(with = "Option<String>")]
     pub state: Option<MemberState>,
     /// Where its port is reached, the first of them.
     pub address: String,
@@ -55,7 +60,7 @@ pub struct NodeRow {
 }
 
 /// A service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct ServiceRow {
     /// `stack/service`.
     pub service: String,
@@ -94,7 +99,7 @@ pub struct ServiceRow {
 }
 
 /// A run of a cron service.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct RunRow {
     /// When it was due (milliseconds since 1970). Its slots are `SECONDS-1` and so on, by the same in seconds.
     pub due_ms: u64,
@@ -111,7 +116,7 @@ pub struct RunRow {
 }
 
 /// An allocation, or a replica that waits for one.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct AllocationRow {
     /// Its id; empty while the replica waits.
     pub id: String,
@@ -152,7 +157,7 @@ pub struct AllocationRow {
 }
 
 /// How many members are in which state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 pub struct MemberCounts {
     /// They answer, this node included.
     pub alive: usize,
@@ -165,7 +170,7 @@ pub struct MemberCounts {
 }
 
 /// How this node is.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct StatusRow {
     /// The cluster's id.
     pub cluster: String,
@@ -212,7 +217,7 @@ pub struct StatusRow {
 }
 
 /// A join token; its secret is not kept anywhere.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct TokenRow {
     /// Its public id.
     pub id: String,
@@ -231,7 +236,7 @@ pub struct TokenRow {
 }
 
 /// A stack.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct StackRow {
     /// Its name.
     pub stack: String,
@@ -250,7 +255,7 @@ pub struct StackRow {
 }
 
 /// A deploy whose first wave is on.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct WaveRow {
     /// The stamp of the deploy.
     pub deployed: u64,
@@ -265,7 +270,7 @@ pub struct WaveRow {
 }
 
 /// A node of a first wave.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct WaveNodeRow {
     /// Its name.
     pub node: String,

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::face::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, ServiceKey, VolumeName};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::ask::name;
@@ -15,7 +16,7 @@ use crate::place::Misfit;
 use crate::view::View;
 
 /// A volume that has a home.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct VolumeRow {
     /// What engines call it.
     pub volume: String,
@@ -26,6 +27,7 @@ pub struct VolumeRow {
     /// That node's id.
     pub node_id: String,
     /// How that node is; none if it was not heard of, or does not belong any more.
+    #[schemars(with = "Option<String>")]
     pub state: Option<MemberState>,
     /// Since when (milliseconds since 1970).
     pub since_ms: u64,

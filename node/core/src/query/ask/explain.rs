@@ -9,6 +9,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Prefer, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{due, index_of, name, refused_lately, replica_text, scene, untaken};
@@ -23,7 +24,7 @@ use crate::query::volumes::whereabouts;
 use crate::view::{InForce, View};
 
 /// Why a replica is where it is.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Explained {
     /// `stack/service.slot`.
     pub replica: String,
@@ -46,7 +47,7 @@ pub struct Explained {
 }
 
 /// A move that nothing forced: a node that came, or was let take work again, took its share of what runs.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Taken {
     /// Who took it.
     pub by: String,
@@ -59,7 +60,7 @@ pub struct Taken {
 }
 
 /// A node, to a replica.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct CandidateRow {
     /// Its name.
     pub node: String,

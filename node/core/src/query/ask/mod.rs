@@ -17,6 +17,7 @@ use core::cmp::Reverse;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Prefer, ReplicaKey, ServiceKey, Slot, VoterList};
 use dunlin_gossip::time::Instant;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use explain::{CandidateRow, Explained, Taken, explain, explain_at};
@@ -32,7 +33,7 @@ use crate::view::{InForce, View};
 use turns::Rolling;
 
 /// A replica that would go somewhere, or nowhere.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, JsonSchema)]
 pub struct Move {
     /// `stack/service.slot`.
     pub replica: String,
@@ -55,7 +56,7 @@ impl Move {
 }
 
 /// What is left on the nodes that could take work.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]
 pub struct Headroom {
     /// Nodes that could take work.
     pub nodes: usize,

@@ -12,6 +12,7 @@ use dunlin_gossip::model::{
     UpdateOrder, UpdatePolicy,
 };
 use dunlin_gossip::wire::codec;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::turns::{Rolling, one_by_one, replaced};
@@ -26,7 +27,7 @@ use crate::rollout::paused;
 use crate::view::{InForce, View, is_lone};
 
 /// What a deploy would do.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Planned {
     /// Replicas that stay as they are.
     pub keep: usize,

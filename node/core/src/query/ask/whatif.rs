@@ -12,6 +12,7 @@ use dunlin_gossip::model::{
     AllocId, Allocation, Drain, NodeName, NodeOrders, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot,
 };
 use dunlin_gossip::time::Wall;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::turns::{Rolling, one_by_one};
@@ -29,7 +30,7 @@ use crate::view::View;
 const MAX_NEW: u32 = 1_000;
 
 /// A change of the flock that is only thought of.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
     /// These nodes die: `node=a,b`, `zone=z`, or any other label.
@@ -55,7 +56,7 @@ pub enum Change {
 }
 
 /// What a change would do.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
 pub struct Supposed {
     /// Nodes that would be gone, or drained.
     pub gone: Vec<String>,
@@ -280,7 +281,11 @@ fn node_named(view: &View, text: &str) -> Result<NodeId, String> {
         known.state != Some(MemberState::Left)
             && (id.to_string() == text || known.header.as_ref().is_some_and(|h| h.name.as_str() == text))
     };
-    let found: Vec<NodeId> = view.nodes().iter().filter(means).map(|(id, _)| *id).collect();
+    let mut found: Vec<NodeId> = view.nodes().iter().filter(means).map(|(id, _)| *id).collect();
+    // A reinstalled host has the name of its dead predecessor.
+    if found.iter().any(|id| view.stands(*id)) {
+        found.retain(|id| view.stands(*id));
+    }
     match found.as_slice() {
         [one] => Ok(*one),
         [] => Err(alloc::format!("there is no node {text}; `dunlin nodes` lists them")),

@@ -1,0 +1,170 @@
+//! The rows of `dunlin ps`: allocations, finished slots of jobs, and replicas that wait for a node.
+
+use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::{Ipv4Addr, SocketAddr};
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    AllocId, Allocation, Finish, Phase, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey,
+};
+use dunlin_gossip::wire::RecordId;
+
+use super::behind::{follows, held_back};
+use super::miss::{self, all_reasons};
+use super::waves::{about_to_be, stays};
+use super::{AllocationRow, ask, node_name, replica_text, unclaimed};
+use crate::allocation::learn::learns;
+use crate::engine::Node;
+use crate::view::InForce;
+
+/// All allocations, and the replicas that wait for one, in the order of their names.
+#[must_use]
+pub fn allocations(node: &Node) -> Vec<AllocationRow> {
+    let view = node.view();
+    let claims = view.nodes().iter().flat_map(|(at, known)| known.allocations.iter().map(|(id, a)| (*at, *id, &**a)));
+    allocation_rows(node, claims, view.services().iter())
+}
+
+/// The rows of [`allocations`] that belong to one service. The cost does not grow with other services.
+#[must_use]
+pub fn allocations_of(node: &Node, service: &ServiceKey) -> Vec<AllocationRow> {
+    let view = node.view();
+    allocation_rows(node, view.of_service(service), view.services().get(service).map(|force| (service, force)))
+}
+
+fn allocation_rows<'a>(
+    node: &Node,
+    claims: impl Iterator<Item = (NodeId, AllocId, &'a Allocation)>,
+    services: impl IntoIterator<Item = (&'a ServiceKey, &'a InForce)>,
+) -> Vec<AllocationRow> {
+    let view = node.view();
+    let mut rows: Vec<(ReplicaKey, AllocationRow)> = Vec::new();
+    let mut leaving = miss::leaving(node);
+    for (at, id, alloc) in claims {
+        rows.push((alloc.replica.clone(), allocation_row(node, at, id, alloc, leaving.remove(&(at, id)))));
+    }
+    let mut open = BTreeMap::new();
+    for (key, force) in services {
+        open.extend(unclaimed(node, key, force).into_iter().map(|replica| (replica, force.clone())));
+        // Those whose nodes are gone.
+        let ends =
+            view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
+        rows.extend(ends.map(|end| (end.replica.clone(), finished_row(node, end))));
+    }
+    ask::keep_old(view, &mut open, |_| true);
+    let waiting = open.iter().zip(all_reasons(node, &open));
+    rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, &why))));
+    rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
+    rows.into_iter().map(|(_, row)| row).collect()
+}
+
+fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leaves: Option<String>) -> AllocationRow {
+    let view = node.view();
+    let own = node.owned.map.get(&id).map(|own| own.record.clone());
+    let record = own.or_else(|| {
+        let record = node.gossip().state().value(&RecordId::allocation(at, id))?;
+        record.read_as::<Allocation>()
+    });
+    let endpoint = alloc.endpoint.as_ref().map(|endpoint| {
+        let address = endpoint.instance.unwrap_or(endpoint.node);
+        let text = |p: &PublishedPort| {
+            let at = if p.reach == Reach::Node { Ipv4Addr::LOCALHOST.into() } else { address };
+            alloc::format!("{}/{}", SocketAddr::new(at, p.outer), p.protocol.as_str())
+        };
+        endpoint.ports.iter().map(text).collect()
+    });
+    let end = view.finish(&alloc.replica).filter(|end| is_end_of(end, at, alloc));
+    // The end and the claim are two records, and the end may arrive first.
+    if let Some(end) = end.filter(|_| alloc.phase.is_live()) {
+        return AllocationRow { restarts: record.map_or(0, |r| r.restarts), ..finished_row(node, end) };
+    }
+    let reservation = if alloc.holds_room() { alloc.reservation } else { Resources::default() };
+    AllocationRow {
+        id: id.to_string(),
+        replica: replica_text(node, &alloc.replica),
+        service: alloc.replica.service.to_string(),
+        node: node_name(node, at),
+        node_id: at.to_string(),
+        phase: if view.stands(at) || !alloc.holds_room() { alloc.phase.as_str() } else { "lost" },
+        ready: alloc.ready && view.stands(at),
+        revision: alloc.revision.to_string(),
+        epoch: alloc.epoch.0,
+        endpoint: endpoint.unwrap_or_default(),
+        cpu_reserved_milli: reservation.cpu_milli,
+        memory_reserved_bytes: reservation.memory_bytes,
+        learnt: view.wanted(&alloc.replica).is_some_and(|force| {
+            let spec = &force.service.spec;
+            learns(spec) && force.revision == alloc.revision && alloc.reservation != spec.reservation
+        }),
+        restarts: record.as_ref().map_or(0, |r| r.restarts),
+        since_ms: record.as_ref().map_or(0, |r| r.since.0),
+        ended_ms: end.map(|end| end.at.0),
+        exit_code: end.and_then(|end| end.code),
+        detail: record
+            .map(|r| r.detail)
+            .filter(|detail| !detail.is_empty())
+            .or(leaves)
+            .or_else(|| held_back(node, at, alloc))
+            .or_else(|| follows(node, at, alloc))
+            .unwrap_or_else(|| stays(node, at, alloc)),
+    }
+}
+
+/// True if this claim of node `at` produced the end. Two nodes can claim a slot with the same epoch.
+fn is_end_of(end: &Finish, at: NodeId, alloc: &Allocation) -> bool {
+    (end.node, end.epoch) == (at, alloc.epoch)
+}
+
+/// A finished slot of a job, from its end record alone.
+fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
+    let phase = if end.succeeded { Phase::Exited } else { Phase::Failed };
+    AllocationRow {
+        id: AllocId::of(&end.replica, end.epoch, end.node).to_string(),
+        replica: replica_text(node, &end.replica),
+        service: end.replica.service.to_string(),
+        node: node_name(node, end.node),
+        node_id: end.node.to_string(),
+        phase: phase.as_str(),
+        ready: false,
+        revision: end.revision.to_string(),
+        epoch: end.epoch.0,
+        endpoint: Vec::new(),
+        cpu_reserved_milli: 0,
+        memory_reserved_bytes: 0,
+        learnt: false,
+        restarts: 0,
+        since_ms: end.began.0,
+        ended_ms: Some(end.at.0),
+        exit_code: end.code,
+        detail: end.detail.clone(),
+    }
+}
+
+fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[String]) -> AllocationRow {
+    AllocationRow {
+        id: String::new(),
+        replica: replica_text(node, replica),
+        service: replica.service.to_string(),
+        node: String::new(),
+        node_id: String::new(),
+        phase: "waiting",
+        ready: false,
+        revision: force.revision.to_string(),
+        epoch: 0,
+        endpoint: Vec::new(),
+        cpu_reserved_milli: force.service.spec.reservation.cpu_milli,
+        memory_reserved_bytes: force.service.spec.reservation.memory_bytes,
+        learnt: false,
+        restarts: 0,
+        since_ms: 0,
+        ended_ms: None,
+        exit_code: None,
+        detail: match node.lease_trouble(replica) {
+            _ if !reasons.is_empty() => reasons.join("; "),
+            Some(trouble) => trouble,
+            None => about_to_be(node, replica),
+        },
+    }
+}
