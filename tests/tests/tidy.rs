@@ -213,6 +213,15 @@ fn systemd_brings_an_agent_back_before_its_work_is_taken_over() {
     assert!(page.contains("\nStartLimitIntervalSec=0\n"), "after five crashes in ten seconds it would stay away");
 }
 
+#[test]
+fn systemd_units_stop_processes_before_the_network_and_keep_their_hard_limit() {
+    let page = fs::read_to_string(root().join("docs/src/howto/systemd.md")).expect("the page about systemd");
+    let has = |key: &str, value: &str| page.lines().any(|line| line.starts_with(key) && line.contains(value));
+    assert!(has("Requires=", "dunlin-processes.service") && has("After=", "dunlin-processes.service"));
+    assert!(has("ExecStop=", "dunlin node stop-processes") && has("After=", "remote-fs.target"));
+    assert!(!has("LimitNOFILE=", ""), "it would lower the hard limit of workloads");
+}
+
 /// Rows of the page of limits, each with the constant that it tells: (file, definition, row).
 const LIMITS: [(&str, &str, &str); 39] = [
     (

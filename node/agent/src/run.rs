@@ -314,6 +314,7 @@ impl Agent {
             Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, request),
             Call::List(listing, back) => drop(back.send(self.list(listing))),
             Call::Allocations(key, back) => drop(back.send(read::json(&query::allocations_of(&self.node, &key)))),
+            Call::UnneededDirectories(idle, back) => drop(back.send(crate::directories::unneeded(&self.node, idle))),
             Call::Ask(question, back) => drop(back.send(read::question(&self.node, *question))),
             Call::Names(ids, back) => {
                 drop(back.send(ids.into_iter().map(|id| read::name(&self.node, id)).collect()));

@@ -146,6 +146,7 @@ const MAX_LEFT_OUT: usize = 64;
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
     let _lock = DataLock::take(&settings.data_dir)?;
+    crate::open_files::raise();
     let ended = boots(&settings);
     if let Err(error) = &ended
         && let Some(twin) = twins::met(error)
@@ -244,13 +245,13 @@ async fn agent(
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
     let lookout = tokio::spawn(resolvers::look(door.clone(), resolvers, cluster.to_string()));
+    let sweeper = tokio::spawn(crate::directories::sweep(door.clone(), Arc::clone(&agent.drivers)));
     let seeds = tokio::spawn(seeds::tend(settings.join.clone(), agent.me, door, agent.net.clone(), seeds::resolve));
     let end = agent.run(&mut sources, &mut asked).await;
     if let End::DiskIsOld(_) = end {
         whereabouts.keep(agent.node.gossip().state());
     }
-    seeds.abort();
-    lookout.abort();
+    [seeds, lookout, sweeper].iter().for_each(|task| task.abort());
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
     // Whoever asked meanwhile does not ask again, and the agent may be about to begin anew.

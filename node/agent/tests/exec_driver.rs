@@ -1,6 +1,8 @@
 //! The exec driver with real processes. The test program is its own keeper (`exec_driver keep --dir D`), so that this
 //! needs no other binary; that is why it has its own `main`.
 
+#[path = "exec_driver/descendants.rs"]
+mod descendants;
 #[path = "exec_driver/mounts.rs"]
 mod mounts;
 #[path = "exec_driver/user.rs"]
@@ -61,6 +63,15 @@ fn main() -> ExitCode {
 const TESTS: &[(&str, fn())] = &[
     ("exit_codes_and_signals_are_told", || block_on(exit_codes_and_signals_are_told())),
     ("a_stop_is_a_signal_then_a_kill", || block_on(a_stop_is_a_signal_then_a_kill())),
+    ("children_get_the_signal_and_the_grace_period", || {
+        block_on(descendants::children_get_the_signal_and_the_grace_period())
+    }),
+    ("child_that_ignores_the_signal_is_killed_after_the_grace_period", || {
+        block_on(descendants::child_that_ignores_the_signal_is_killed_after_the_grace_period())
+    }),
+    ("directory_of_an_older_release_passes_to_the_replica", || {
+        block_on(directory_of_an_older_release_passes_to_the_replica())
+    }),
     ("nothing_of_it_is_left", || block_on(nothing_of_it_is_left())),
     ("the_next_agent_adopts", || block_on(the_next_agent_adopts())),
     ("an_end_that_nobody_watched_is_told", || block_on(an_end_that_nobody_watched_is_told())),
@@ -305,8 +316,8 @@ async fn a_stop_is_a_signal_then_a_kill() {
 async fn nothing_of_it_is_left() {
     let mut host = Host::new().await;
     // A grandchild in a session of its own, deaf to everything, that outlives its parents.
-    let script = "setsid sh -c 'trap \"\" TERM HUP; echo stray $$; while :; do sleep 0.01; done' & \
-                  while ! grep -q stray ../log; do sleep 0.01; done; exit 4";
+    let script = "setsid sh -c 'trap \"\" TERM HUP; echo stray $$; touch deaf; while :; do sleep 0.01; done' & \
+                  while [ ! -e deaf ]; do sleep 0.01; done; exit 4";
     host.run(1, script).await;
     assert_eq!(host.exit(1).await, Exit::Code(4));
     let stray = pid_in(&host.log(None).await, "stray");
@@ -351,6 +362,24 @@ async fn the_next_agent_adopts() {
     assert_eq!(text, format!("me {pid}\nline 1\nline 2\nline 3\n"));
     assert_eq!(host.log(None).await, text, "logs outlive their allocation");
     assert!(!host.dir.join(format!("allocs/{}/1", alloc())).exists() && !work.exists());
+}
+
+async fn directory_of_an_older_release_passes_to_the_replica() {
+    let mut host = Host::new().await;
+    let work = host.dir.join(format!("allocs/{}/work", alloc()));
+    std::fs::create_dir_all(&work).unwrap();
+    host.run(1, "echo up; until [ -e go ]; do sleep 0.01; done; echo kept > $HOME/file").await;
+    host.log_has("up").await;
+    assert!(!work.is_symlink());
+    host = host.again(async || {}).await;
+    assert_eq!(host.adopted().await.len(), 1);
+    std::fs::write(work.join("go"), "").unwrap();
+    assert_eq!(host.exit(1).await, Exit::Code(0));
+    host.drivers.command(DriverCommand::Forget { alloc: alloc() });
+    until_true("the allocation to be forgotten", PATIENCE, async || !work.exists()).await;
+    host.run(2, "cat file").await;
+    assert_eq!(host.exit(2).await, Exit::Code(0));
+    host.log_has("kept").await;
 }
 
 async fn an_end_that_nobody_watched_is_told() {
@@ -456,7 +485,7 @@ async fn the_environment_is_what_was_given() {
     host.run(1, "env; pwd; ls -l /proc/self/fd").await;
     assert_eq!(host.exit(1).await, Exit::Code(0));
     let log = host.log(None).await;
-    let work = host.dir.join(format!("allocs/{}/work", alloc())).display().to_string();
+    let work = host.dir.join("allocs/replicas/test+web.1").display().to_string();
     for expected in ["GREETING=hello", &format!("HOME={work}"), &format!("DUNLIN_ALLOC={}", alloc()), &work] {
         assert!(log.lines().any(|line| line == expected), "{expected} in {log}");
     }

@@ -98,6 +98,8 @@ pub(crate) enum Call {
     List(Listing, oneshot::Sender<Vec<u8>>),
     /// The allocations of one service, as JSON.
     Allocations(ServiceKey, oneshot::Sender<Vec<u8>>),
+    /// Those of these replicas whose directories may be deleted.
+    UnneededDirectories(Vec<String>, oneshot::Sender<Vec<String>>),
     /// A question about placement, answered as JSON.
     Ask(Box<Question>, oneshot::Sender<Result<Vec<u8>, Problem>>),
     /// Names of nodes.
@@ -173,6 +175,10 @@ impl Door {
 
     pub(crate) async fn allocations_of(&self, service: ServiceKey) -> Result<Vec<u8>, Problem> {
         self.ask(|back| Call::Allocations(service, back)).await
+    }
+
+    pub(crate) async fn unneeded_directories(&self, replicas: Vec<String>) -> Result<Vec<String>, Problem> {
+        self.ask(|back| Call::UnneededDirectories(replicas, back)).await
     }
 
     pub(crate) async fn question(&self, question: Question) -> Result<Vec<u8>, Problem> {

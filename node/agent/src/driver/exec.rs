@@ -11,16 +11,18 @@ use dunlin_gossip::model::{StackName, Workload};
 use dunlin_gossip::time::Instant;
 use tokio::net::UnixStream;
 use tokio::process::Command;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::cgroup::{self, Bounds, Cgroups};
 use super::link::{Link, try_lock};
-use super::place::Place;
-use super::{ports, signal};
+use super::place::{Found, Place};
+use super::runner::blocking;
+use super::{Drivers, ports, signal};
 use crate::keep::reap::MARK;
 use crate::keep::record::{self, AS_USER, KeepSpec, LEASED, SPEC};
 use crate::keep::{RunAs, mounts};
 use crate::names::RESOLV_CONF;
+use crate::open_files;
 use crate::resolvers::{ResolvConf, Resolvers};
 
 /// Size at which a log is rotated; twice that is kept.
@@ -42,6 +44,8 @@ pub(super) struct Exec {
     /// Whose turn it is to start.
     pub(super) starting: Semaphore,
     pub(super) resolvers: Arc<Resolvers>,
+    /// Notified when an allocation has released its replica's directory.
+    pub(super) released: Notify,
     events: mpsc::Sender<DriverEvent>,
 }
 
@@ -62,7 +66,19 @@ impl Exec {
                  groups are of version 2, as a service of its user's own systemd (systemctl --user)"
             );
         }
-        Self { place, cluster, node, keeper, cgroups, starting: Semaphore::new(MAX_STARTING), resolvers, events }
+        let (starting, released) = (Semaphore::new(MAX_STARTING), Notify::new());
+        Self { place, cluster, node, keeper, cgroups, starting, resolvers, released, events }
+    }
+
+    /// Finds the processes that earlier agents left. Waits for the disk.
+    pub(super) fn scan(&self) -> Vec<Found> {
+        let all = self.place.scan();
+        for found in &all {
+            if let Err(error) = self.place.adopt_directory(found) {
+                tracing::warn!(replica = found.spec.replica, %error, "its directory may not outlast the next update");
+            }
+        }
+        all
     }
 
     pub(super) async fn tell(&self, event: DriverEvent) {
@@ -90,7 +106,7 @@ impl Exec {
     pub(super) fn prepare(&self, spec: &StartSpec) -> Result<(PathBuf, std::fs::File), StartFailure> {
         ports::free(&spec.ports, spec.address)?;
         let keep = self.keep_spec(spec)?;
-        let written = self.place.make(spec.alloc, spec.attempt).and_then(|dir| {
+        let written = self.place.make_linked(spec.alloc, spec.attempt, &keep.replica).and_then(|dir| {
             let lock = try_lock(&dir)?.ok_or_else(|| std::io::Error::other("another keeper has it"))?;
             if let Some(user) = &keep.user {
                 chown(self.place.work(spec.alloc), Some(user.uid), Some(user.gid))?;
@@ -109,7 +125,7 @@ impl Exec {
 
     fn keep_spec(&self, spec: &StartSpec) -> Result<KeepSpec, StartFailure> {
         let Workload::Exec(exec) = &spec.workload else { return Err(StartFailure::NoDriver) };
-        let work = self.place.work(spec.alloc);
+        let work = self.place.directory(spec.alloc, &spec.replica.to_string());
         let as_whom = exec.user.as_deref().map(RunAs::find).transpose().map_err(StartFailure::Other)?;
         let (user, home) = as_whom.unwrap_or_else(|| (None, work.clone()));
         let bounds = Bounds { limits: spec.limits, pids: spec.pids_limit };
@@ -154,12 +170,32 @@ impl Exec {
             stop_grace_ms: u64::try_from(spec.stop.grace.as_millis()).unwrap_or(u64::MAX),
             lease: spec.lease.map(Instant::as_nanos),
             user,
+            open_files: open_files::original(),
         })
     }
 
     /// Starts the keeper of an attempt.
     pub(super) fn spawn_keeper(&self, dir: &Path, lock: std::fs::File) -> std::io::Result<Link> {
         spawn(&self.keeper, "--dir", dir, lock)
+    }
+}
+
+impl Drivers {
+    /// Returns when an allocation has released its replica's directory since the last call.
+    pub(crate) async fn wait_for_released_directory(&self) {
+        self.shared.exec.released.notified().await;
+    }
+
+    /// The replicas, as `stack/service.slot`, that have a directory here which no allocation uses.
+    pub(crate) async fn idle_directories(&self) -> Vec<String> {
+        let place = self.shared.exec.place.clone();
+        blocking(move || Ok(place.idle_directories())).await.unwrap_or_default()
+    }
+
+    /// Deletes the directories of these replicas, unless an allocation uses them by now.
+    pub(crate) async fn remove_directories(&self, replicas: Vec<String>) -> std::io::Result<()> {
+        let place = self.shared.exec.place.clone();
+        blocking(move || place.remove_directories(&replicas)).await
     }
 }
 

@@ -335,8 +335,8 @@ async fn measure(drivers: Weak<Shared>) {
 }
 
 async fn find_processes(exec: Arc<Exec>, until: tokio::time::Instant) -> Vec<Taken> {
-    let place = exec.place.clone();
-    let found = tokio::task::spawn_blocking(move || place.scan()).await.unwrap_or_default();
+    let scanner = Arc::clone(&exec);
+    let found = tokio::task::spawn_blocking(move || scanner.scan()).await.unwrap_or_default();
     let taken = futures_util::stream::iter(found).map(|found| Runner::adopt(Arc::clone(&exec), found, until));
     taken.buffer_unordered(MAX_ADOPTING).collect().await
 }

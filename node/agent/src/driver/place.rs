@@ -1,5 +1,8 @@
 //! Where the drivers keep their files: `DATA/allocs/<alloc>/` with `log`, `work/` and one directory an attempt. Of a container there is
-//! only the last, with its `resolv.conf`, and `work/` with its configs and secrets.
+//! only the last, with its `resolv.conf`, and `work/` with its configs and secrets. For a process `work` is a
+//! link to its replica's directory ([`directories`]).
+
+mod directories;
 
 use std::fs;
 use std::io;
@@ -83,6 +86,10 @@ impl Place {
     /// Makes room for an attempt and removes what earlier ones left, secrets included.
     pub(super) fn make(&self, alloc: AllocId, attempt: u32) -> io::Result<PathBuf> {
         let _alone = self.change();
+        self.make_attempt(alloc, attempt)
+    }
+
+    fn make_attempt(&self, alloc: AllocId, attempt: u32) -> io::Result<PathBuf> {
         for number in self.attempts(alloc) {
             fs::remove_dir_all(self.attempt(alloc, number))?;
         }
@@ -92,7 +99,7 @@ impl Place {
         Ok(dir)
     }
 
-    /// Removes everything of an allocation but its logs, and the oldest logs beyond the bound.
+    /// Removes everything of an allocation but its logs and its replica's directory, and the oldest logs beyond the bound.
     pub(super) fn forget(&self, alloc: AllocId) -> io::Result<()> {
         for number in self.attempts(alloc) {
             fs::remove_dir_all(self.attempt(alloc, number))?;
@@ -155,7 +162,7 @@ impl Place {
     /// True while the allocation is known here (its logs may outlive it).
     pub(super) fn is_known(&self, alloc: AllocId) -> bool {
         // Attempts come and go, this directory stays from the first start until the allocation is forgotten.
-        self.work(alloc).is_dir()
+        self.work(alloc).symlink_metadata().is_ok()
     }
 
     pub(super) fn allocs(&self) -> impl Iterator<Item = AllocId> {

@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use super::place::Found;
 use crate::keep::reap::signal_group;
+use crate::open_files;
 
 /// A status line is shorter than this.
 const MAX_STATUS_LINE: usize = 1024;
@@ -187,6 +188,9 @@ pub(super) fn beside(argv: &[String], found: &Found, mounts: Option<&File>) -> R
     if let Some(mounts) = mounts {
         enter(&mut command, mounts, &found.spec.working_dir).map_err(|error| format!("{program}: {error}"))?;
     }
+    let open_files = open_files::original();
+    // SAFETY: between fork and exec it makes system calls only.
+    unsafe { command.pre_exec(move || open_files::restore(open_files)) };
     command.kill_on_drop(true);
     Ok(command)
 }

@@ -1,5 +1,6 @@
 //! The end of all that agents have started from one data directory, once that has turned out to be a copy: nobody looks
-//! after it any more, and the agent on the other copy runs the same.
+//! after it any more, and the agent on the other copy runs the same. A host that shuts down ends its processes
+//! in the same way ([`stop_processes`]).
 //!
 //! Never: anything of that other agent, which may be on this very host. Node and allocations are called the same there,
 //! so that this proves nothing. A keeper is ours if it holds the lock in our directory. A container is if its label names
@@ -42,9 +43,21 @@ pub(crate) async fn end_all(data: &Path, cluster: ClusterId, node: NodeId, resol
         }
     };
     let engine = Engine::new(cluster, node, docker::host_from_environment(), Vec::new(), resolvers, place.clone());
-    let found = place.scan().into_iter();
-    let processes = found.map(|Found { alloc, attempt, spec }| end_process(place.attempt(alloc, attempt), spec));
-    tokio::join!(join_all(processes), end_containers(&engine, twin));
+    tokio::join!(stop_all(&place, "its node runs elsewhere, too"), end_containers(&engine, twin));
+}
+
+/// Stops all processes that agents started from this data directory. Returns the replicas that did not stop.
+pub(crate) async fn stop_processes(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Vec<String>> {
+    Ok(stop_all(&Place::new(data, cluster, node)?, "the host shuts down").await)
+}
+
+/// Stops all processes at once, each with its own signal and grace period. Returns the replicas that did not stop.
+async fn stop_all(place: &Place, why: &str) -> Vec<String> {
+    let stop = async |Found { alloc, attempt, spec }| {
+        let has_stopped = end_process(place.attempt(alloc, attempt), &spec, why).await;
+        (!has_stopped).then_some(spec.replica)
+    };
+    join_all(place.scan().into_iter().map(stop)).await.into_iter().flatten().collect()
 }
 
 fn place_in(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Place> {
@@ -54,9 +67,10 @@ fn place_in(data: &Path, cluster: ClusterId, node: NodeId) -> io::Result<Place> 
     Place::new(data, cluster, node)
 }
 
-async fn end_process(dir: PathBuf, spec: KeepSpec) {
-    let Some(mut keeper) = keeper_in(&dir).await else { return };
-    tracing::warn!(replica = spec.replica, "it is stopped, since its node runs elsewhere, too");
+/// True if the process has ended.
+async fn end_process(dir: PathBuf, spec: &KeepSpec, why: &str) -> bool {
+    let Some(mut keeper) = keeper_in(&dir).await else { return !matches!(try_lock(&dir), Ok(None)) };
+    tracing::warn!(replica = spec.replica, "it is stopped, since {why}");
     let ended = async {
         // Who cannot be told any more is at its end.
         if keeper.ask(Ask::Stop { signal: spec.stop_signal, grace_ms: spec.stop_grace_ms }).await.is_ok() {
@@ -64,9 +78,11 @@ async fn end_process(dir: PathBuf, spec: KeepSpec) {
         }
     };
     let patience = Duration::from_millis(spec.stop_grace_ms).saturating_add(MARGIN);
-    if timeout(patience, ended).await.is_err() {
+    let has_ended = timeout(patience, ended).await.is_ok();
+    if !has_ended {
         tracing::error!(replica = spec.replica, dir = %dir.display(), "it has not ended though it was killed");
     }
+    has_ended
 }
 
 /// The keeper that lives in this directory. A copy has none: neither its lock nor its socket leads to the original's.

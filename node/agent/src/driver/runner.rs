@@ -377,6 +377,7 @@ impl Runner {
         if let Err(error) = blocking(move || place.forget(alloc)).await {
             tracing::warn!(alloc = %self.alloc, %error, "its files could not be removed");
         }
+        self.exec.released.notify_one();
     }
 }
 

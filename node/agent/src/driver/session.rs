@@ -448,6 +448,7 @@ mod tests {
             stop_grace_ms: 0,
             lease: None,
             user: None,
+            open_files: None,
         };
         let asked: ExecBody = serde_json::from_str(r#"{"allocation": "7", "command": ["true"]}"#).unwrap();
         for (lease, refused) in [(None, None), (Some(7), Some(OUTLIVES))] {

@@ -68,6 +68,7 @@ fn left(place: &Place, alloc: AllocId, group: PathBuf) -> KeepSpec {
         stop_grace_ms: 0,
         lease: None,
         user: None,
+        open_files: None,
     }
 }
 

@@ -25,6 +25,7 @@
 
 mod control;
 pub(crate) mod guard;
+mod launch;
 mod lease;
 mod log;
 pub(crate) mod mounts;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid};
 
 use super::record::{Identity, ProcStat};
 use crate::driver::cgroup;
@@ -50,6 +50,16 @@ pub(crate) fn kill_descendants(groups: &[PathBuf]) {
     cgroup::kill_all(groups);
     for pid in descendants(std::process::id()) {
         send(pid, Signal::SIGKILL);
+    }
+}
+
+/// Signals every descendant of this process that is not in the process group of `leader`.
+pub(crate) fn signal_outside_group(leader: u32, signal: Signal) {
+    let group_of = |pid: u32| u32::try_from(getpgid(Some(Pid::from_raw(pid.try_into().ok()?))).ok()?.as_raw()).ok();
+    for pid in descendants(std::process::id()) {
+        if group_of(pid).is_some_and(|group| group != leader) {
+            send(pid, signal);
+        }
     }
 }
 

@@ -70,6 +70,9 @@ pub(crate) struct KeepSpec {
     /// As whom it runs; none: as its keeper does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<RunAs>,
+    /// The workload's soft limit on open files; none: the keeper's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) open_files: Option<u64>,
 }
 
 // Environments hold secrets: only their names are shown.

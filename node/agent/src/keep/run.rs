@@ -2,16 +2,12 @@
 
 use std::io::{self, PipeReader, Read};
 use std::os::fd::AsFd;
-use std::os::unix::fs::fchown;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dunlin_core::face::Exit;
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{SigSet, Signal};
@@ -19,16 +15,16 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stdout, setsid};
 
-use super::RunAs;
 use super::control::Control;
+use super::launch::launch;
 use super::lease::{self, Executioner};
 use super::log::LogWriter;
 use super::mounts::Mounts;
 use super::proto::{Ask, Say, Status};
-use super::reap::{kill_descendants, signal_group};
+use super::reap::{kill_descendants, signal_group, signal_outside_group};
 use super::record::{self, AS_USER, EXIT, Ended, Identity, KeepSpec, SPEC, STARTED, Started};
 use super::slim::{slim, slim_and_wait};
-use crate::driver::cgroup::{self, Entrance};
+use crate::driver::cgroup;
 
 /// How often the end of what was killed is looked for (its end normally comes by SIGCHLD, at once).
 const KICK: Duration = Duration::from_millis(20);
@@ -49,6 +45,11 @@ enum Stage {
     Stopping {
         kill_at: Instant,
     },
+    /// The main process has ended during a stop. Its descendants have the rest of the grace period.
+    Lingering {
+        exit: Exit,
+        kill_at: Instant,
+    },
     /// The main process has ended so; what it left behind is being killed.
     Ending {
         exit: Exit,
@@ -58,13 +59,18 @@ enum Stage {
 }
 
 impl Stage {
+    /// True until the main process is reaped. After that its process id may belong to a stranger.
+    const fn has_main(self) -> bool {
+        matches!(self, Self::Running | Self::Stopping { .. })
+    }
+
     /// How it ended, now that the keeper has no child any more; none while something is left in its control groups.
     fn end(self, groups: &[PathBuf]) -> Option<Exit> {
         match self {
             // Commands of `dunlin exec` are the agent's children. What does not even end when it is killed waits for a
             // device and does nothing more: that holds up no successor.
             Self::Ending { since, .. } if since.elapsed() < STUBBORN && cgroup::is_populated(groups) => None,
-            Self::Ending { exit, .. } => Some(exit),
+            Self::Lingering { exit, .. } | Self::Ending { exit, .. } => Some(exit),
             // Cannot be: the main process is ours to reap. Nobody knows how it ended then.
             Self::Running | Self::Stopping { .. } => Some(Exit::Lost),
         }
@@ -79,6 +85,8 @@ struct Keeper {
     output: Option<PipeReader>,
     main: Identity,
     stage: Stage,
+    /// The signal of the last stop.
+    stop_signal: Signal,
     /// Of what runs under a lease.
     executioner: Option<Executioner>,
     /// Of what does not see all as the host does.
@@ -113,8 +121,9 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         });
     match begun {
         Ok((main, executioner, output)) => {
-            let (output, stage) = (Some(output), Stage::Running);
-            let mut keeper = Keeper { spec, control, log, signals, output, main, stage, executioner, mounts };
+            let (output, stage, stop_signal) = (Some(output), Stage::Running, Signal::SIGTERM);
+            let mut keeper =
+                Keeper { spec, control, log, signals, output, main, stage, stop_signal, executioner, mounts };
             let status = keeper.status();
             keeper.control.tell(&status);
             slim();
@@ -183,73 +192,6 @@ pub(super) fn take_first_client() -> io::Result<Option<UnixStream>> {
     }
     dup2_stdout(std::fs::OpenOptions::new().write(true).open("/dev/null")?)?;
     Ok(Some(stream))
-}
-
-/// Starts the workload in a session of its own; its output and errors share one pipe, so that their order stays.
-fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {
-    let (program, arguments) = spec.argv.split_first().ok_or("there is no command to run: give at least a program")?;
-    let broken = |error: io::Error| format!("the workload could not be prepared: {error}");
-    let (output, input) = io::pipe().map_err(broken)?;
-    if let Some(user) = &spec.user {
-        // Else it could write to its output, but not open it as /dev/stdout.
-        fchown(&input, Some(user.uid), Some(user.gid)).map_err(broken)?;
-    }
-    let mut command = Command::new(program);
-    command.args(arguments).env_clear().envs(&spec.environment).current_dir(&spec.working_dir);
-    command.stdin(Stdio::null()).stdout(input.try_clone().map_err(broken)?).stderr(input);
-    let entrance = Entrance::open(&spec.cgroups, spec.cgroups_required)?;
-    let take_user = spec.user.as_ref().map(RunAs::taking);
-    // SAFETY: between fork and exec only system calls are made, no allocation and no lock: this process has one thread,
-    // and the closure writes to open files, changes the signal mask and the user, and starts a session.
-    unsafe {
-        command.pre_exec(move || {
-            SigSet::empty().thread_set_mask()?;
-            setsid()?;
-            entrance.enter()?;
-            take_user.as_ref().map_or(Ok(()), |take| take())
-        });
-    }
-    // Beside its log is what it has of its own.
-    let own = spec.log.parent().unwrap_or(&spec.log);
-    let child = command.spawn().map_err(|error| explain(&error, program, &spec.working_dir, own))?;
-    fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| broken(error.into()))?;
-    // Secrets need not stay in memory.
-    spec.environment.clear();
-    Ok((child.id(), output))
-}
-
-/// Why a program could not be started in a directory. The path of its `own` folder is left out: nodes are counted by
-/// these words, and that is another on each.
-fn explain(error: &io::Error, program: &str, dir: &Path, own: &Path) -> String {
-    if !dir.is_dir() {
-        return format!(
-            "there is no working directory {} on this node: create it, or leave out working_dir",
-            dir.display()
-        );
-    }
-    match error.kind() {
-        io::ErrorKind::NotFound if program.contains('/') && !program.starts_with('/') => {
-            let is_own = dir.starts_with(own);
-            let place = if is_own { "its own empty directory".to_owned() } else { dir.display().to_string() };
-            format!(
-                "there is no program {program} in {place}, or no interpreter for it: write its whole path, or set \
-                 working_dir (`dunlin run -w`)"
-            )
-        }
-        io::ErrorKind::NotFound if program.contains('/') => {
-            format!(
-                "there is no program {program} on this node (or the interpreter that its first line names): install it"
-            )
-        }
-        io::ErrorKind::NotFound => format!(
-            "there is no program \"{program}\" on this node: install it, or write its whole path (PATH inside is the \
-             service's own)"
-        ),
-        io::ErrorKind::PermissionDenied => {
-            format!("{program} may not be run: make it executable (chmod +x) and its directories readable for its user")
-        }
-        _ => format!("{program} could not be started: {error}"),
-    }
 }
 
 impl Keeper {
@@ -321,7 +263,9 @@ impl Keeper {
     fn patience(&self) -> PollTimeout {
         let left = match self.stage {
             Stage::Running => return PollTimeout::NONE,
-            Stage::Stopping { kill_at } => kill_at.saturating_duration_since(Instant::now()),
+            Stage::Stopping { kill_at } | Stage::Lingering { kill_at, .. } => {
+                kill_at.saturating_duration_since(Instant::now())
+            }
             Stage::Ending { .. } => KICK,
         };
         // Rounded up, so that the loop does not spin through the last millisecond.
@@ -348,7 +292,13 @@ impl Keeper {
             let (pid, exit) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, Exit::Code(code)),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, Exit::Signal(signal as i32)),
-                Err(Errno::ECHILD) => return self.stage.end(&self.spec.cgroups),
+                Err(Errno::ECHILD) => {
+                    if let Stage::Lingering { exit, .. } = self.stage {
+                        // Commands of `dunlin exec` may be left in the control groups.
+                        self.kill_rest(exit);
+                    }
+                    return self.stage.end(&self.spec.cgroups);
+                }
                 // A real-time signal, which has no name here: the process is reaped, its status is not told.
                 Err(Errno::EINVAL) => match self.main_is_gone() {
                     true => (Pid::from_raw(i32::try_from(self.main.pid).unwrap_or_default()), Exit::Lost),
@@ -358,19 +308,32 @@ impl Keeper {
                 Ok(_) => continue,
             };
             let is_main = u32::try_from(pid.as_raw()).is_ok_and(|pid| pid == self.main.pid);
-            if is_main && !matches!(self.stage, Stage::Ending { .. }) {
-                // What was told to end was not done, however orderly it went. Who reads this later may not know that it
-                // was told: as the host goes down everybody is.
-                let is_told = matches!(self.stage, Stage::Stopping { .. }) && exit.is_success();
-                let exit = if is_told { Exit::Signal(Signal::SIGTERM as i32) } else { exit };
-                self.stage = Stage::Ending { exit, since: Instant::now(), complained: false };
-                kill_descendants(&self.spec.cgroups);
+            if is_main && self.stage.has_main() {
+                self.on_main_exit(exit);
             }
         }
     }
 
+    fn on_main_exit(&mut self, exit: Exit) {
+        let Stage::Stopping { kill_at } = self.stage else { return self.kill_rest(exit) };
+        // A stopped job is not done, however orderly it ended. The agent that reads this record may not know of the
+        // stop: the host may have been shutting down.
+        let exit = if exit.is_success() { Exit::Signal(Signal::SIGTERM as i32) } else { exit };
+        if self.stop_signal == Signal::SIGKILL {
+            return self.kill_rest(exit);
+        }
+        self.stage = Stage::Lingering { exit, kill_at };
+        // A supervisor stops the children in other process groups itself, in its own order. Now nobody else will.
+        signal_outside_group(self.main.pid, self.stop_signal);
+    }
+
+    fn kill_rest(&mut self, exit: Exit) {
+        self.stage = Stage::Ending { exit, since: Instant::now(), complained: false };
+        kill_descendants(&self.spec.cgroups);
+    }
+
     fn main_is_gone(&self) -> bool {
-        !matches!(self.stage, Stage::Ending { .. }) && record::ProcStat::read(self.main.pid).is_err()
+        self.stage.has_main() && record::ProcStat::read(self.main.pid).is_err()
     }
 
     fn on_asked(&mut self) {
@@ -394,10 +357,15 @@ impl Keeper {
         match self.stage {
             Stage::Running => self.stage = Stage::Stopping { kill_at },
             Stage::Stopping { kill_at: before } => self.stage = Stage::Stopping { kill_at: kill_at.min(before) },
-            Stage::Ending { .. } => return,
+            Stage::Lingering { exit, kill_at: before } => {
+                self.stage = Stage::Lingering { exit, kill_at: kill_at.min(before) };
+            }
+            Stage::Ending { .. } => {}
         }
-        // The main process is not reaped, so its number is still its own.
-        signal_group(self.main.pid, Signal::try_from(signal).ok().or(Some(Signal::SIGTERM)));
+        if self.stage.has_main() {
+            self.stop_signal = Signal::try_from(signal).unwrap_or(Signal::SIGTERM);
+            signal_group(self.main.pid, Some(self.stop_signal));
+        }
     }
 
     fn on_time(&mut self) {
@@ -405,10 +373,16 @@ impl Keeper {
             Stage::Running => {}
             Stage::Stopping { kill_at } => {
                 if Instant::now() >= *kill_at {
+                    self.stop_signal = Signal::SIGKILL;
                     // Again only if the main process should survive this.
                     *kill_at = Instant::now() + STUBBORN;
                     signal_group(self.main.pid, Some(Signal::SIGKILL));
                     kill_descendants(&self.spec.cgroups);
+                }
+            }
+            &mut Stage::Lingering { exit, kill_at } => {
+                if Instant::now() >= kill_at || self.executioner.as_ref().is_some_and(Executioner::is_over) {
+                    self.kill_rest(exit);
                 }
             }
             Stage::Ending { since, complained, .. } => {
@@ -470,13 +444,5 @@ mod tests {
         std::fs::write(group.path().join("cgroup.procs"), "4242\n").unwrap();
         assert_eq!(end(Instant::now()), None);
         assert_eq!(end(Instant::now().checked_sub(STUBBORN).unwrap()), Some(Exit::Code(3)));
-    }
-
-    #[test]
-    fn a_relative_program_is_missed_where_it_was_looked_for() {
-        let said = |program, own| explain(&io::ErrorKind::NotFound.into(), program, Path::new("/"), Path::new(own));
-        assert!(said("./migrate", "/own").contains("./migrate in /, "));
-        assert!(said("./migrate", "/").contains("./migrate in its own empty directory, "));
-        assert!(said("/migrate", "/").contains("/migrate on this node"));
     }
 }

@@ -95,6 +95,13 @@ pub(crate) enum Node {
         #[arg(long)]
         json: bool,
     },
+    /// Stop this host's processes, each with its signal and grace period; for the shutdown of the host
+    #[command(
+        after_help = "The agent must be stopped first. The command waits until all processes have ended. Containers are \
+                      left to their engine.\n\n\
+                      Example:\n  systemctl stop dunlin && dunlin node stop-processes"
+    )]
+    StopProcesses,
 }
 
 /// `dunlin node label` and `taint`

@@ -82,7 +82,7 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Volume(args) => volume::run(&client, &args),
         Command::Secret(args) => secret::run(&args),
         Command::Conflicts(args) => conflicts::run(&client, &args),
-        Command::Node(args) => node::run(&client, &args),
+        Command::Node(args) => node::run(&client, &args, &data_dir),
         Command::Ca(Ca::Rotate { json }) => node::rotate(&client, json),
         Command::Token(args) => token::run(&client, &args),
         Command::Dns(args) => dns::run(&client, &args),

@@ -1,5 +1,6 @@
 //! `dunlin node` and `dunlin ca`: what operators do about nodes, and about whom to trust.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ const WRITE: Duration = Duration::from_secs(10);
 /// For a change of authority, and the end of every token.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn run(client: &Client, args: &Node) -> Done {
+pub(super) fn run(client: &Client, args: &Node, data_dir: &Path) -> Done {
     match args {
         Node::Drain { node, deadline, wait, options } => {
             order::drain(client, node, deadline.as_deref(), *wait, options)
@@ -29,6 +30,10 @@ pub(super) fn run(client: &Client, args: &Node) -> Done {
         Node::Taint(args) => order::lists(client, OrderWord::Taint, args),
         Node::Rm { node, compromised, durability, json } => rm(client, node, *compromised, durability, *json),
         Node::NewVoters { lost_are_off, json } => new_voters(client, *lost_are_off, *json),
+        Node::StopProcesses => {
+            dunlin_agent::stop_processes(data_dir).map_err(|error| Failure::failed(error.to_string()))?;
+            Ok(ExitCode::SUCCESS)
+        }
     }
 }
 

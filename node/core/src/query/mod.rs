@@ -8,6 +8,7 @@ mod allocations;
 pub mod ask;
 mod behind;
 mod conflicts;
+mod directories;
 mod flock;
 mod logs;
 pub(crate) mod miss;
@@ -35,6 +36,7 @@ use dunlin_gossip::wire::{Kind, RecordId};
 
 pub use allocations::{allocations, allocations_of};
 pub use conflicts::{ConflictRow, FieldRow, VersionRow, conflict_named, conflicts};
+pub use directories::is_directory_needed;
 pub use flock::{Flock, FlockNode, FlockService, flock};
 pub use logs::logs_of;
 pub use named::{NamedRow, named};

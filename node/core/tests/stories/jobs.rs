@@ -468,3 +468,56 @@ fn a_plan_knows_what_of_a_job_is_done() {
     flock.run(Duration::from_secs(1));
     assert_eq!(begun(&flock, &other), 1, "a job that failed is tried again by the same deploy");
 }
+
+#[test]
+fn row_with_an_end_has_its_final_phase_on_every_node() {
+    let mut flock = Flock::new(3);
+    written(&flock.deploy(0, &[("sum", job(Job::default()))]));
+    flock.until("it runs", 5, |f| (0..3).all(|n| phases(&f.ps(n)) == [("1", "running")]));
+    end(&mut flock, "1", Exit::Code(0));
+    flock.until("every node has the end", 5, |f| {
+        let ended: Vec<AllocationRow> = (0..3).flat_map(|n| f.ps(n)).filter(|row| row.ended_ms.is_some()).collect();
+        assert!(ended.iter().all(|row| row.phase == "exited"), "{ended:?}");
+        ended.len() == 3
+    });
+}
+
+#[test]
+fn listing_of_one_service_equals_its_part_of_the_whole_listing() {
+    let mut flock = Flock::new(2);
+    let mut huge = service(1);
+    huge.spec.reservation.cpu_milli = u64::from(u32::MAX);
+    written(&flock.deploy(0, &[("sum", job(Job::default())), ("web", service(3)), ("huge", huge)]));
+    flock.until("the job runs", 5, |f| slots(f) == ["1"]);
+    end(&mut flock, "1", Exit::Code(0));
+    flock.run(Duration::from_secs(5));
+    let node = flock.hosts[0].node.as_ref().expect("it is up");
+    let parts = ["huge", "none", "sum", "web"].map(|name| query::allocations_of(node, &key(name)));
+    assert_eq!(parts.each_ref().map(Vec::len), [1, 0, 1, 3]);
+    assert_eq!(parts.concat(), query::allocations(node));
+}
+
+#[test]
+fn directory_is_needed_until_its_job_ends_or_its_replica_is_elsewhere_or_unwanted() {
+    let mut flock = Flock::new(2);
+    let needed_on = |flock: &Flock, name: &str| {
+        let replica = ReplicaKey { service: key(name), slot: Slot::Number(1) };
+        let nodes = flock.hosts.iter().map(|host| host.node.as_ref().expect("it is up"));
+        nodes
+            .enumerate()
+            .filter(|(_, node)| query::is_directory_needed(node, &replica))
+            .map(|(n, _)| n)
+            .collect::<Vec<_>>()
+    };
+    let mut huge = service(1);
+    huge.spec.reservation.cpu_milli = u64::from(u32::MAX);
+    written(&flock.deploy(0, &[("sum", job(Job::default())), ("web", service(1)), ("huge", huge)]));
+    flock.run(Duration::from_secs(15));
+    assert_eq!(needed_on(&flock, "web"), [flock.placed("web")[0].1]);
+    assert_eq!(needed_on(&flock, "sum"), [flock.placed("sum")[0].1]);
+    assert_eq!(needed_on(&flock, "huge"), [0, 1], "a replica without a node may come back");
+    assert!(needed_on(&flock, "removed").is_empty());
+    end(&mut flock, "1", Exit::Code(0));
+    flock.run(Duration::from_secs(5));
+    assert!(needed_on(&flock, "sum").is_empty());
+}

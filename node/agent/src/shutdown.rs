@@ -1,0 +1,54 @@
+//! Stops a node's processes in order when its host shuts down.
+//!
+//! Processes outlive their agent on purpose, so the init system would otherwise end them last: without a network, without
+//! remote file systems, and without their grace periods. Containers are left to their engine.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use dunlin_net::{Credentials, NodeKeys};
+
+use crate::driver::quit;
+use crate::lock::{DataLock, LockError};
+use crate::open_files;
+use crate::setup::SetupError;
+
+/// Why processes may still run.
+#[derive(Debug, thiserror::Error)]
+pub enum ShutdownError {
+    /// The agent would start the processes again.
+    #[error("the agent runs (process {0}) and would start the processes again; stop it first, or drain the node")]
+    AgentRuns(String),
+    /// The data directory cannot be locked, or its keys cannot be read.
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    /// The directory belongs to no node.
+    #[error("no node has its data in {}; name the agent's directory with --data-dir", .0.display())]
+    NoNode(PathBuf),
+    /// The system refused.
+    #[error("cannot stop the processes: {0}")]
+    System(#[from] io::Error),
+    /// These replicas did not stop.
+    #[error("{} did not stop; look for processes that wait for a disk", .0.join(", "))]
+    StillRunning(Vec<String>),
+}
+
+/// Stops every process of the node, each with its own signal and grace period, and waits until all have ended. The next
+/// agent treats them as ended by a signal.
+///
+/// # Errors
+/// [`ShutdownError`], in one line with the remedy.
+pub fn stop_processes(data: &Path) -> Result<(), ShutdownError> {
+    let keys = NodeKeys::load(data).map_err(SetupError::from)?;
+    let (Some(keys), Some(credentials)) = (keys, Credentials::load(data).map_err(SetupError::from)?) else {
+        return Err(ShutdownError::NoNode(data.to_owned()));
+    };
+    let _lock = DataLock::take(data).map_err(|error| match error {
+        LockError::Held { holder, .. } => ShutdownError::AgentRuns(holder),
+        LockError::Io { .. } => SetupError::from(error).into(),
+    })?;
+    open_files::raise();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let left = runtime.block_on(quit::stop_processes(data, credentials.cluster, keys.id()))?;
+    if left.is_empty() { Ok(()) } else { Err(ShutdownError::StillRunning(left)) }
+}
