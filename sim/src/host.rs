@@ -303,6 +303,7 @@ impl Host {
             rebalance: self.rebalance,
             crashed: false,
             skip: self.skip.clone(),
+            damaged: Default::default(),
             at_hand: self.at_hand.clone(),
         }
     }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use dunlin_gossip::wire::Record;
 use dunlin_tests::cluster::{Cluster, PATIENCE, text};
 use dunlin_tests::env::{dunlin, is_root, left_out};
 use dunlin_tests::wait::until;
@@ -207,4 +208,44 @@ fn a_taken_address_of_each_kind() {
     let long = root.path().join("x".repeat(120));
     init(&long);
     refused(&agent(&long, &[]), 1, &["dunlin.sock", "too long", "--data-dir"]);
+}
+
+/// Flips one bit in each record whose key is this text.
+fn flip_bit(state: &Path, text: &str) {
+    const RECORDS: redb::TableDefinition<'static, &[u8], &[u8]> = redb::TableDefinition::new("records");
+    let database = redb::Database::open(state).expect("the state file");
+    let transaction = database.begin_write().expect("a transaction");
+    let mut table = transaction.open_table(RECORDS).expect("the table");
+    let entries = table.iter().expect("entries").map(|entry| entry.expect("an entry"));
+    let entries: Vec<_> = entries.map(|(slot, value)| (slot.value().to_vec(), value.value().to_vec())).collect();
+    let is_meant = |slot: &[u8]| Record::of_slot(slot).is_some_and(|(id, _)| *id.key == *text.as_bytes());
+    for (slot, mut value) in entries.into_iter().filter(|(slot, _)| is_meant(slot)) {
+        *value.last_mut().expect("a value") ^= 1;
+        table.insert(slot.as_slice(), value.as_slice()).expect("an entry");
+    }
+    drop(table);
+    transaction.commit().expect("a commit");
+}
+
+#[test]
+fn damaged_record_is_named_and_leaves_the_rest_of_its_stack_in_force() {
+    let mut cluster = Cluster::start(1);
+    let compose = "services: {a: {command: sleep 1000}, b: {command: sleep 1000}}";
+    let running = |cluster: &Cluster| cluster.wait_ready(0, 2).iter().map(|row| row["id"].clone()).collect::<Vec<_>>();
+    let doctor = |cluster: &Cluster| text(&cluster.nodes[0].run(&["doctor"]).stdout);
+    assert!(cluster.deploy(0, compose, &["--wait"]).status.success());
+    let before = running(&cluster);
+    for (key, name, in_force) in [("shop/b", "service shop/b", 1), ("shop", "stack shop", 0)] {
+        cluster.kill_agent(0);
+        flip_bit(&cluster.nodes[0].dir.join("state.redb"), key);
+        cluster.start_agent(0);
+        let services = until("the agent", PATIENCE, || cluster.nodes[0].json(&["services"]));
+        assert_eq!(services.as_array().map(Vec::len), Some(in_force), "{services}");
+        assert!(doctor(&cluster).contains(&format!("damaged on this node's disk: {name}")), "{}", doctor(&cluster));
+        assert!(!cluster.nodes[0].run(&["doctor"]).status.success());
+
+        assert!(cluster.deploy(0, compose, &["--wait"]).status.success());
+        assert!(!doctor(&cluster).contains("damaged"), "{}", doctor(&cluster));
+        assert_eq!(running(&cluster), before, "nothing was stopped");
+    }
 }

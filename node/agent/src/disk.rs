@@ -6,6 +6,7 @@
 
 mod header;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -15,11 +16,13 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use dunlin_core::query::register_text;
 use dunlin_gossip::face::{PersistOp, PersistSeq};
 use dunlin_gossip::hash::{hash64, mix};
+use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{ClusterId, Generation, hex};
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::Record;
+use dunlin_gossip::wire::{Record, RecordId};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use tokio::sync::watch;
 
@@ -146,8 +149,10 @@ pub struct Loaded {
     pub first: bool,
     /// True if the boot before this one did not end in order.
     pub crashed: bool,
-    /// Slots that could not be read and were left out, in hexadecimal, with the reason.
+    /// Entries that could not be read and were left out, by name or else in hexadecimal, with the reason.
     pub skipped: Vec<String>,
+    /// The registers of those entries that are desired state, each with the entry's stamp.
+    pub damaged: BTreeMap<RecordId, Hlc>,
 }
 
 struct Job {
@@ -312,7 +317,8 @@ fn open(path: &Path, cluster: ClusterId, wall: Wall, chance: u64) -> Result<(Dat
     write_meta(&database, cluster, Some(generation)).map_err(fail)?;
     let crashed = read_meta(&database, RUNNING).map_err(fail)?.is_some();
     set_running(&database, true).map_err(fail)?;
-    let mut loaded = Loaded { records: Vec::new(), generation, first: stored.is_none(), crashed, skipped: Vec::new() };
+    let (records, skipped, damaged) = Default::default();
+    let mut loaded = Loaded { records, generation, first: stored.is_none(), crashed, skipped, damaged };
     read_records(&database, &mut loaded).map_err(fail)?;
     Ok((database, loaded))
 }
@@ -399,7 +405,12 @@ fn read_records(database: &Database, loaded: &mut Loaded) -> Result<(), redb::Er
         let (slot, value) = entry?;
         match unwrap(slot.value(), value.value()) {
             Ok(record) => loaded.records.push(record),
-            Err(why) => loaded.skipped.push(format!("{}: {why}", hex(slot.value()))),
+            Err(why) => {
+                let named = Record::of_slot(slot.value());
+                let name = named.as_ref().map_or_else(|| hex(slot.value()), |(id, _)| register_text(id));
+                loaded.skipped.push(format!("{name}: {why}"));
+                loaded.damaged.extend(named);
+            }
         }
     }
     Ok(())

@@ -72,7 +72,7 @@ impl Agent {
         let lives = |row: &&NodeRow| matches!(row.state, Some(MemberState::Alive | MemberState::Suspect));
         let named = names(nodes.iter().filter(lives).map(|row| row.name.as_str()));
         checks.extend([members(&sight), voters(&sight), named, versions(&nodes), state(&sight), conflicts(&sight)]);
-        checks.push(records(&sight));
+        checks.push(records(&sight, &self.node.view().damaged().map(query::register_text).collect::<Vec<_>>()));
         checks.extend([replicas(&query::allocations(&self.node)), writers(&sight), room(&sight)]);
         Examined { checks, dns: listens.to_vec(), zone: zone.to_owned(), cluster }
     }
@@ -265,8 +265,12 @@ fn replicas(rows: &[AllocationRow]) -> CheckRow {
     check("replicas", verdict, seen, "dunlin ps says why; make room, change the constraints, or bring nodes back")
 }
 
-/// What this node's handlers cannot stand.
-fn records(sight: &Sight) -> CheckRow {
+/// Records that are damaged on this node's disk, or that make its handlers panic.
+fn records(sight: &Sight, damaged: &[String]) -> CheckRow {
+    if !damaged.is_empty() {
+        let seen = format!("damaged on this node's disk: {}; what runs goes on", damaged.join(", "));
+        return check("records", Verdict::Fail, seen, "deploy that stack again, and check the disk");
+    }
     let left_out = &sight.node.left_out;
     let verdict = if left_out.is_empty() { Verdict::Ok } else { Verdict::Fail };
     let seen = if left_out.is_empty() {

@@ -450,6 +450,7 @@ fn core(
         rebalance: settings.rebalance,
         crashed: loaded.crashed,
         skip: guard.skip.clone(),
+        damaged: loaded.damaged,
         at_hand: guard.at_hand.clone(),
     };
     let boot = Boot {

@@ -50,6 +50,7 @@ pub(crate) fn alone(records: Vec<Record>) -> Node {
         rebalance: 0,
         crashed: false,
         skip: BTreeSet::new(),
+        damaged: Default::default(),
         at_hand: AtHand::default(),
     };
     let boot = Boot { records, generation: Generation(WALL.0), ..Boot::default() };

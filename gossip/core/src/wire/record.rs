@@ -469,6 +469,13 @@ impl Record {
             None => codec::encode(&self.0.id),
         }
     }
+
+    /// The register and the stamp that the [`slot`](Self::slot) of a record with many writers names.
+    #[must_use]
+    pub fn of_slot(slot: &[u8]) -> Option<(RecordId, Hlc)> {
+        let ((id, _, hlc), _) = codec::decode_known::<(RecordId, Actor, Hlc)>(slot).ok()?;
+        Some((id, hlc))
+    }
 }
 
 impl PartialEq for Record {

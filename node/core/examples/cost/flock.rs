@@ -76,6 +76,7 @@ impl Flock {
             rebalance: 6,
             crashed: false,
             skip: Default::default(),
+            damaged: Default::default(),
             at_hand: Default::default(),
         };
         let boot = Boot { base: None, records: Vec::new(), first: false, generation, alive: Vec::new() };

@@ -32,6 +32,8 @@ pub struct NodeConfig {
     pub crashed: bool,
     /// Hashes of records over which this node has panicked: their meaning is left out.
     pub skip: alloc::collections::BTreeSet<u64>,
+    /// Registers of which the disk holds a damaged record, each with that record's stamp.
+    pub damaged: alloc::collections::BTreeMap<dunlin_gossip::wire::RecordId, dunlin_gossip::hlc::Hlc>,
     /// Where the node notes which record it acts on, for the shell to see after a panic.
     pub at_hand: AtHand,
 }

@@ -232,7 +232,8 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
 }
 
 /// A register as people see it.
-pub(crate) fn register_text(id: &RecordId) -> String {
+#[must_use]
+pub fn register_text(id: &RecordId) -> String {
     match id.kind {
         Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => {
             let word = if matches!(id.kind, Kind::STACK | Kind::WAVE) { "stack" } else { "service" };

@@ -143,6 +143,7 @@ impl View {
                 siblings.iter().for_each(|record| self.stamp(Some(record.hlc())));
             }
         }
+        self.note_repair(id, siblings);
         if self.skip.leaves_out(id, state) {
             return Change::LeftOut;
         }

@@ -6,6 +6,7 @@
 mod apply;
 mod claims;
 mod cron;
+mod damage;
 mod dependency;
 mod job;
 mod node;
@@ -105,6 +106,8 @@ pub struct View {
     volumes: BTreeMap<VolumeName, Home>,
     stamps: BTreeSet<Hlc>,
     pub(crate) skip: Skip,
+    /// Registers of which the disk held a damaged record that nothing has replaced yet, with its stamp.
+    damaged: BTreeMap<RecordId, Hlc>,
     at_hand: AtHand,
 }
 
@@ -142,13 +145,19 @@ impl View {
             volumes: BTreeMap::new(),
             stamps: BTreeSet::new(),
             skip: Skip::default(),
+            damaged: BTreeMap::new(),
             at_hand: AtHand::default(),
         }
     }
 
     /// The same, leaving records out, and telling its shell which one is at hand.
     pub(crate) fn guarded(self, config: &NodeConfig) -> Self {
-        Self { skip: Skip::new(config.skip.clone()), at_hand: config.at_hand.clone(), ..self }
+        Self {
+            skip: Skip::new(config.skip.clone()),
+            at_hand: config.at_hand.clone(),
+            damaged: config.damaged.clone(),
+            ..self
+        }
     }
 
     /// The same world as another node sees it at its boot: what it claims itself it does not take from records.
@@ -398,7 +407,7 @@ impl View {
     /// True if all that was deployed of a stack is understood here. What is not must not stop what runs.
     #[must_use]
     pub fn understands(&self, stack: &StackName) -> bool {
-        self.is_whole(stack) && !self.skip.registers.contains(&RecordId::stack(stack))
+        self.is_whole(stack) && !self.skip.registers.contains(&RecordId::stack(stack)) && !self.is_damaged(stack)
     }
 
     /// Registers whose meaning is left out here, since a handler panicked over it.

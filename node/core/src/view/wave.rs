@@ -161,7 +161,7 @@ impl View {
             return None;
         }
         let manifest = in_force.unwrap_or(&empty);
-        if !self.is_complete(stack, manifest) {
+        if !self.is_complete(stack, &self.without_damaged(stack, manifest)) {
             return None;
         }
         let force = |service: &ServiceName| {

@@ -252,6 +252,7 @@ impl Flock {
             rebalance: self.rebalance,
             crashed: std::mem::take(&mut host.crashed),
             skip: host.skip.clone(),
+            damaged: Default::default(),
             at_hand: AtHand::default(),
         };
         let mut out = Outputs::default();
