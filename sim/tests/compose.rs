@@ -82,6 +82,18 @@ fn what_is_written_of_it_is_whole_and_names_no_file() -> Result<(), String> {
 }
 
 #[test]
+fn service_with_a_folder_stays_with_it_and_one_with_a_file_does_not() -> Result<(), String> {
+    let inline = "compose:\n  text: |\n    services:\n      db: {image: x, volumes: ['./data:/data']}\n      \
+                  web: {image: x, volumes: ['./compose.yaml:/app.yaml']}\n";
+    let read = read(&scenario("running", inline, ""))?;
+    let text = read.text();
+    assert_eq!(parse("shop.yaml", &text)?, read, "{text}");
+    assert!(text.contains("volume./data") && !text.contains("volume./compose.yaml"), "{text}");
+    assert_eq!(run(read)?.violations, []);
+    Ok(())
+}
+
+#[test]
 fn a_file_that_cannot_be_deployed_is_refused_with_both_places() {
     let inline = "compose:\n  text: |\n    services:\n      web: {image: x, deploy: {replica: 3}}\n";
     let refusal = read(&scenario("joined", inline, "")).expect_err("no such key");

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use dunlin_compose::{Beside, Project, Source};
+use dunlin_core::storage::{Cluster, Deploy, LocalPath, Survey};
 use dunlin_gossip::model::{Service, ServiceName, Waves};
 
 use super::model::line;
@@ -44,6 +45,7 @@ pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Op
             let all: Vec<String> = problems.iter().map(ToString::to_string).collect();
             format!("{refusal}:\n{}", all.join("\n"))
         })?;
+    let project = with_folder_homes(project, &|path| reader(path).is_ok());
     let mut lines = services(&project);
     if let Some(processes) = map.take("processes") {
         for (name, value) in processes.map()?.all() {
@@ -53,6 +55,20 @@ pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Op
         }
     }
     Ok((lines, project.waves.map(|asked| waves(asked, hosts))))
+}
+
+/// Ties services to the folders beside the file that they write to, as a first deploy does. A path that can be read is a
+/// file, which travels.
+fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Project {
+    // Without `PWD` among the variables, a path begins at the root instead of the current folder.
+    let is_folder = |path: &str| !is_file(path) && !is_file(path.trim_start_matches('/'));
+    let folders = project.paths.iter().filter(|(path, usage)| usage.is_beside && is_folder(path));
+    let paths = folders.map(|(path, usage)| (path.clone(), LocalPath { usage: *usage, ..LocalPath::default() }));
+    let deploy = Deploy { stack: crate::operator::stack(), services: project.services.clone(), paths: paths.collect() };
+    if let Ok(decided) = deploy.decide(&Cluster::empty(), &Survey::new()) {
+        project.services = decided.services;
+    }
+    project
 }
 
 fn services(project: &Project) -> Vec<ServiceLine> {

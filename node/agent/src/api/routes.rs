@@ -112,7 +112,7 @@ where
             Route::NewToken => new_token(&context, &by, parse(&collect(body).await?)?).await,
             Route::RemoveToken => remove_token(&context, &by, id).await,
             Route::RemoveVolume => volumes::remove(&context, &by, id, query.flag("forget")?).await,
-            Route::HouseVolume => volumes::moved(&context, &by, id, query.text("node")).await,
+            Route::HouseVolume => volumes::moved(&context, &by, id, query.text("node"), query.flag("now")?).await,
         }
     };
     Ok(result.await.unwrap_or_else(|problem| refuse(&problem)))

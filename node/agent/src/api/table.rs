@@ -170,7 +170,7 @@ impl Route {
             }
             Self::Explain => &[("replica", "string", true), AT_LEAST],
             Self::RemoveVolume => &[("forget", "boolean", false)],
-            Self::HouseVolume => &[("node", "string", true)],
+            Self::HouseVolume => &[("node", "string", true), ("now", "boolean", false)],
             Self::NewVoters => &[("lost_are_off", "boolean", false)],
             Self::Exec
             | Self::Deploy

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use dunlin_core::face::{Ack, Problem, ProblemKind, Request};
-use dunlin_core::storage::{Inquiry, check_home, normalize};
+use dunlin_core::storage::{Inquiry, Occasion, check_home, normalize};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Asker, VolumeName};
 use hyper::StatusCode;
@@ -35,14 +35,21 @@ pub(super) async fn remove(context: &Arc<Context>, by: &Asker, name: &str, forge
 }
 
 /// Says which node has a volume's data by now. Warns if that node lacks it, or if something writes to it.
-pub(super) async fn moved(context: &Arc<Context>, by: &Asker, name: &str, to: Option<&str>) -> Result<Answer, Problem> {
+/// Unless `now` is set, its services wait until the writing has ended.
+pub(super) async fn moved(
+    context: &Arc<Context>,
+    by: &Asker,
+    name: &str,
+    to: Option<&str>,
+    now: bool,
+) -> Result<Answer, Problem> {
     let Some(to) = to else {
         let text = "say which node has its data by now: ?node=NAME".to_owned();
         return Err(Problem { kind: ProblemKind::BadRequest, text });
     };
     let (volume, node) = (volume_name(name)?, context.door.node(to.to_owned()).await?.known);
     // Asked before the write: the service starts at once, and writes too.
-    let inquiry = Inquiry { stack: None, names: [volume.clone()].into(), watch: true };
+    let inquiry = Inquiry { occasion: Occasion::NewHome { is_complete: now }, names: [volume.clone()].into() };
     let asked = if context.door.storage(None).await?.down.contains(&node.node) { Vec::new() } else { vec![node.node] };
     let survey = survey::ask(context.me, &context.net, &context.drivers, asked, &inquiry).await;
     let note = check_home(&volume, node.name, survey.get(&node.node));

@@ -7,6 +7,7 @@
 //!
 //! Never here: decisions. What to restart, when, with which back-off, and what a failed probe means is the core's.
 
+mod arrivals;
 mod books;
 mod bridge;
 pub(crate) mod cgroup;

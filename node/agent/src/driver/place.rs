@@ -74,6 +74,11 @@ impl Place {
         self.root.with_file_name("files")
     }
 
+    /// The folder of the notes on data that is arriving ([`super::arrivals`]).
+    pub(super) fn arriving(&self) -> PathBuf {
+        self.root.with_file_name("arriving")
+    }
+
     pub(super) fn log(&self, alloc: AllocId) -> PathBuf {
         self.alloc(alloc).join("log")
     }

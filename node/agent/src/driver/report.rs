@@ -1,13 +1,13 @@
-//! What this node has of the volumes and paths that a deploy mounts, and which foreign containers use them.
+//! What this node has of the volumes and paths that a deploy mounts, and which containers write to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, MountPoint, SystemInfo};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
-use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Report, is_within};
+use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
 use dunlin_gossip::model::VolumeName;
 
 use super::docker::call;
@@ -24,26 +24,69 @@ const OURS: &str = "dunlin.alloc";
 
 type Findings = BTreeMap<VolumeName, Option<Finding>>;
 
+/// Who writes to a volume or folder right now.
+#[derive(Debug)]
+pub(super) enum Activity {
+    AtRest,
+    /// A replica mounts it for writing.
+    UsedByReplica,
+    /// This container, which dunlin did not start, mounts it for writing.
+    Container(String),
+    /// Its files keep changing.
+    Changing,
+}
+
 impl Drivers {
     /// Answers an inquiry. What the engine does not tell is left out.
     pub async fn report(&self, inquiry: &Inquiry) -> Report {
         let engine = Arc::clone(&self.shared.engine);
+        let stack = match &inquiry.occasion {
+            Occasion::Deploy(stack) => Some(stack.clone()),
+            Occasion::NewHome { is_complete } => {
+                for name in &inquiry.names {
+                    engine.set_arriving(name, !is_complete).await;
+                }
+                None
+            }
+        };
         let Ok(docker) = engine.client() else { return Report::default() };
-        let (info, containers) = tokio::join!(call(docker.info()), foreign_containers(&docker, inquiry));
-        let Ok(info) = info else { return Report { containers, ..Report::default() } };
-        let mut findings = volumes(&docker, &info, inquiry).await;
-        if sees_host(&info).await {
-            findings.extend(paths(inquiry).await);
-        }
-        let stack = inquiry.stack.clone();
+        let watch = inquiry.occasion == Occasion::NewHome { is_complete: false };
+        let (findings, running) = tokio::join!(findings(&docker, &inquiry.names, watch), running(&docker));
+        let project = stack.as_ref().map(|stack| stack.as_str());
+        let mut containers: Vec<Container> =
+            running.iter().filter_map(|summary| foreign(summary, project, &inquiry.names)).collect();
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
         let changed = blocking(move || Ok(stack.map(|stack| copies::changed(&engine.place, &stack)))).await;
         Report { findings, containers, changed: changed.ok().flatten().unwrap_or_default() }
     }
 }
 
-async fn paths(inquiry: &Inquiry) -> Findings {
-    let names: Vec<VolumeName> = inquiry.names.iter().filter(|name| name.is_folder()).cloned().collect();
-    let watch = inquiry.watch;
+/// Finds out who writes to a volume or folder. Takes some seconds if its files have just changed.
+pub(super) async fn activity(docker: &Docker, name: &VolumeName) -> Activity {
+    let running = running(docker).await;
+    let writers: Vec<&ContainerSummary> = running.iter().filter(|summary| writes(summary, name)).collect();
+    if writers.iter().any(|summary| label(summary, OURS).is_some()) {
+        return Activity::UsedByReplica;
+    }
+    if let Some(writer) = writers.first() {
+        return Activity::Container(container_name(writer));
+    }
+    let found = findings(docker, &BTreeSet::from([name.clone()]), true).await;
+    if found.into_values().flatten().any(|found| found.is_changing) { Activity::Changing } else { Activity::AtRest }
+}
+
+/// What this node has of each name. With `watch`, also whether it is changing.
+async fn findings(docker: &Docker, names: &BTreeSet<VolumeName>, watch: bool) -> Findings {
+    let Ok(info) = call(docker.info()).await else { return Findings::new() };
+    let (folders, named): (Vec<VolumeName>, Vec<VolumeName>) = names.iter().cloned().partition(VolumeName::is_folder);
+    let mut findings = volumes(docker, &info, named, watch).await;
+    if sees_host(&info).await {
+        findings.extend(paths(folders, watch).await);
+    }
+    findings
+}
+
+async fn paths(names: Vec<VolumeName>, watch: bool) -> Findings {
     let look = move |name: VolumeName| {
         let path = PathBuf::from(&name.0);
         let found = disk::look(&path).ok()?;
@@ -52,16 +95,14 @@ async fn paths(inquiry: &Inquiry) -> Findings {
     blocking(move || Ok(names.into_iter().filter_map(look).collect())).await.unwrap_or_default()
 }
 
-async fn volumes(docker: &Docker, info: &SystemInfo, inquiry: &Inquiry) -> Findings {
-    let mut findings: Findings =
-        inquiry.names.iter().filter(|name| !name.is_folder()).map(|name| (name.clone(), None)).collect();
+async fn volumes(docker: &Docker, info: &SystemInfo, names: Vec<VolumeName>, watch: bool) -> Findings {
+    let mut findings: Findings = names.into_iter().map(|name| (name, None)).collect();
     if findings.is_empty() {
         return findings;
     }
     let Ok(listed) = call(docker.list_volumes(None::<ListVolumesOptions>)).await else { return Findings::new() };
     // Cloned machines have the same engine id, and engines in containers the same boot id.
     let engine = format!("{}:{}", record::boot_id().unwrap_or_default(), info.id.as_deref().unwrap_or_default());
-    let watch = inquiry.watch;
     let look = move || {
         for volume in listed.volumes.unwrap_or_default() {
             let Some(finding) = findings.get_mut(&VolumeName(volume.name)) else { continue };
@@ -77,28 +118,31 @@ async fn volumes(docker: &Docker, info: &SystemInfo, inquiry: &Inquiry) -> Findi
     blocking(look).await.unwrap_or_default()
 }
 
-async fn foreign_containers(docker: &Docker, inquiry: &Inquiry) -> Vec<Container> {
-    let running = call(docker.list_containers(None::<ListContainersOptions>)).await.unwrap_or_default();
-    let mut containers: Vec<Container> = running.into_iter().filter_map(|summary| foreign(summary, inquiry)).collect();
-    containers.sort_by(|a, b| a.name.cmp(&b.name));
-    containers
+async fn running(docker: &Docker) -> Vec<ContainerSummary> {
+    call(docker.list_containers(None::<ListContainersOptions>)).await.unwrap_or_default()
 }
 
-fn foreign(summary: ContainerSummary, inquiry: &Inquiry) -> Option<Container> {
-    let labels = summary.labels.unwrap_or_default();
-    let project = labels.get(PROJECT).map(String::as_str);
-    let is_of_project = inquiry.stack.as_ref().is_some_and(|stack| project == Some(stack.as_str()));
-    let mounts = summary.mounts.unwrap_or_default();
-    let is_mounted = |name: &VolumeName, mount: &MountPoint| match name.is_folder() {
+/// A container that dunlin did not start, if it belongs to the Compose project or writes to one of the names.
+fn foreign(summary: &ContainerSummary, project: Option<&str>, names: &BTreeSet<VolumeName>) -> Option<Container> {
+    let is_of_project = project.is_some() && label(summary, PROJECT) == project;
+    let writes: BTreeSet<VolumeName> = names.iter().filter(|name| writes(summary, name)).cloned().collect();
+    let is_told = label(summary, OURS).is_none() && (is_of_project || !writes.is_empty());
+    is_told.then(|| Container { name: container_name(summary), is_of_project, writes })
+}
+
+/// True if a container mounts a volume, or a folder or a path inside it, for writing.
+fn writes(summary: &ContainerSummary, name: &VolumeName) -> bool {
+    let is_it = |mount: &MountPoint| match name.is_folder() {
         true => mount.source.as_ref().is_some_and(|source| is_within(source, &name.0)),
         false => mount.name.as_ref() == Some(&name.0),
     };
-    let is_written = |name: &&VolumeName| mounts.iter().any(|mount| mount.rw == Some(true) && is_mounted(name, mount));
-    let writes: std::collections::BTreeSet<VolumeName> = inquiry.names.iter().filter(is_written).cloned().collect();
-    let name = summary.names?.first()?.trim_start_matches('/').to_owned();
-    (!labels.contains_key(OURS) && (is_of_project || !writes.is_empty())).then_some(Container {
-        name,
-        is_of_project,
-        writes,
-    })
+    summary.mounts.iter().flatten().any(|mount| mount.rw == Some(true) && is_it(mount))
+}
+
+fn label<'a>(summary: &'a ContainerSummary, name: &str) -> Option<&'a str> {
+    summary.labels.as_ref()?.get(name).map(String::as_str)
+}
+
+fn container_name(summary: &ContainerSummary) -> String {
+    summary.names.iter().flatten().next().map(|name| name.trim_start_matches('/').to_owned()).unwrap_or_default()
 }

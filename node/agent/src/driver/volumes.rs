@@ -131,14 +131,6 @@ fn lacking(what: &str) -> String {
     format!("its host has no {what}, which is to be mounted")
 }
 
-fn lost(name: &VolumeName) -> String {
-    let what = name.described();
-    format!(
-        "its host has no {what}, whose data is said to be there: bring it back, or give it up by \
-         `dunlin volume rm {name} --forget`"
-    )
-}
-
 fn has_subpaths(workload: &Workload) -> bool {
     let is_subpaths = |option: &ContainerOption| matches!(option, ContainerOption::Subpaths(_));
     matches!(workload, Workload::Docker(image) if image.options.iter().any(is_subpaths))
@@ -202,16 +194,27 @@ impl Engine {
     pub(super) async fn prepare_mounts(&self, docker: &Docker, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
         for folder in spec.data.iter().filter(|name| name.is_folder()) {
             if is_missing(docker, &folder.0).await {
-                return Err(StartFailure::Other(lost(folder)));
+                return Err(StartFailure::Other(self.lost(folder).await));
             }
         }
         let version = docker.client_version();
         if has_subpaths(&spec.workload) && (version.major_version, version.minor_version) < SUBPATH_API {
             return Err(StartFailure::Other("volume.subpath needs Docker Engine 26 or later".to_owned()));
         }
+        self.await_arrivals(docker, spec).await?;
         let spec = self.unpack(spec).await?;
         self.provided(docker, &spec).await?;
         Ok(spec)
+    }
+
+    /// Notes that data is missing, so that a restore is awaited. Returns what to tell.
+    async fn lost(&self, name: &VolumeName) -> String {
+        self.set_arriving(name, true).await;
+        format!(
+            "its host has no {}, whose data is said to be there: bring it back, or give it up by \
+             `dunlin volume rm {name} --forget`",
+            name.described()
+        )
     }
 
     /// Refuses what an engine would make up, though somebody else has to provide it, or has used it: data that is elsewhere would
@@ -256,7 +259,7 @@ impl Engine {
             Err(Error::JsonDataError { .. }) => None,
             Err(error) if status(&error) != Some(404) => has_data.then(|| unanswered(&error)),
             Err(_) if volume.external => Some(lacking(&format!("volume {name}"))),
-            Err(_) if has_data => Some(lost(&name)),
+            Err(_) if has_data => Some(self.lost(&name).await),
             Err(_) => {
                 // Other drivers may end data with it that was there before, on a server.
                 if is_own {

@@ -6,21 +6,20 @@ use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use dunlin_core::storage::{Finding, Kind};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
 
-use crate::clock;
 use crate::keep::record;
 
 /// Files that only keep an empty folder in a repository.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 /// Bytes that an entry takes in a record besides its path and content.
 const ENTRY_COST: usize = 16;
-/// A file that changed within this time counts as being written to.
-const RECENT: Duration = Duration::from_secs(3);
+/// Data counts as at rest once no file in it has changed for this long.
+const QUIET: Duration = Duration::from_secs(3);
 /// Entries that the search for recent changes looks at.
 const MAX_WATCHED: usize = 50_000;
 
@@ -98,23 +97,31 @@ pub(crate) fn read_at_most(path: &Path, most: usize) -> io::Result<Option<Vec<u8
     Ok((bytes.len() <= most).then_some(bytes))
 }
 
-/// True if something at or below a path changed in the last seconds. Goes by ctime, since `tar` and `rsync` set mtime.
+/// True if files at or below a path keep changing. If one has just changed, this blocks for [`QUIET`] and looks again.
 pub(crate) fn is_changing(root: &Path) -> bool {
-    let since = clock::wall().0.saturating_sub(u64::try_from(RECENT.as_millis()).unwrap_or(u64::MAX)) / 1_000;
-    let mut open: Vec<PathBuf> = vec![root.to_owned()];
-    let mut room = MAX_WATCHED;
+    let now = SystemTime::now();
+    has_changed(root, now - QUIET) && {
+        std::thread::sleep(QUIET);
+        has_changed(root, now)
+    }
+}
+
+/// Goes by ctime, since `tar` and `rsync` set mtime.
+fn has_changed(root: &Path, since: SystemTime) -> bool {
+    let since = since.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = (i64::try_from(since.as_secs()).unwrap_or(i64::MAX), i64::from(since.subsec_nanos()));
+    let (mut open, mut room) = (vec![root.to_owned()], MAX_WATCHED);
     while let Some(path) = open.pop() {
         let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
-        if !metadata.is_dir() {
-            if u64::try_from(metadata.ctime()).is_ok_and(|changed| changed >= since) {
-                return true;
-            }
-            continue;
+        if (metadata.ctime(), metadata.ctime_nsec()) >= since {
+            return true;
         }
-        let below: Vec<PathBuf> =
-            fs::read_dir(&path).into_iter().flatten().flatten().take(room).map(|e| e.path()).collect();
-        room -= below.len();
-        open.extend(below);
+        if metadata.is_dir() {
+            let below = fs::read_dir(&path).into_iter().flatten().flatten().take(room);
+            let below: Vec<PathBuf> = below.map(|entry| entry.path()).collect();
+            room -= below.len();
+            open.extend(below);
+        }
     }
     false
 }

@@ -3,12 +3,12 @@
 use std::fs;
 
 use dunlin_core::face::{Exit, StartFailure, StartSpec};
-use dunlin_core::storage::Inquiry;
+use dunlin_core::storage::{Inquiry, Occasion};
 use dunlin_gossip::model::{
     ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, StackName,
     TreeEntry, Volume, VolumeName, Workload,
 };
-use dunlin_test_host::engine::docker;
+use dunlin_test_host::engine::{Clean, docker};
 use dunlin_test_host::wait::until_true;
 
 use crate::host::{Host, PATIENCE, image};
@@ -59,7 +59,7 @@ async fn read_only_folder_arrives_with_modes_and_links_and_leaves_the_host_alone
 async fn writable_file_is_replaced_until_a_container_changes_it() {
     let Some(image) = image("writable_file_is_replaced", &[]) else { return };
     let mut host = Host::new().await;
-    let inquiry = Inquiry { stack: Some(StackName::new("t").unwrap()), names: [].into(), watch: false };
+    let inquiry = Inquiry { occasion: Occasion::Deploy(StackName::new("t").unwrap()), names: [].into() };
     let steps = [("one", "", "one"), ("two", "", "two"), ("two", "echo mine > /it;", "mine"), ("three", "", "mine")];
     for (attempt, (content, script, expect)) in (1..).zip(steps) {
         let spec = host.spec(attempt, &image.name, &format!("{script} echo $(cat /it)"));
@@ -129,4 +129,31 @@ async fn subpath_mounts_a_part_of_a_volume_or_is_refused_by_an_old_engine() {
     host.forget();
     host.no_containers().await;
     docker(&["volume", "rm", &name]).unwrap();
+}
+
+#[tokio::test]
+async fn replica_does_not_start_on_a_restore_that_is_under_way() {
+    let Some(image) = image("replica_does_not_start_on_a_restore", &[]) else { return };
+    let mut host = Host::new().await;
+    let folder = host.dir.path().join("restored").display().to_string();
+    let label = format!("dunlin-test-restore={}", std::process::id());
+    let restore = Clean(label.clone());
+    let mount = format!("{folder}:/data");
+    let script = "echo half > /data/rows; sleep 1000";
+    docker(&["run", "-d", "--label", &label, "-v", &mount, &image.name, "/bin/sh", "-c", script]).unwrap();
+    let names = [VolumeName(folder.clone())].into();
+    let inquiry = Inquiry { occasion: Occasion::NewHome { is_complete: false }, names };
+    assert_eq!(host.drivers.report(&inquiry).await.containers.len(), 1);
+    let start = |host: &Host, attempt| {
+        let spec = shipping(host.spec(attempt, &image.name, "cat /it/rows"), &folder, false, Purpose::Seed, vec![]);
+        StartSpec { data: inquiry.names.clone(), ..spec }
+    };
+    host.start(start(&host, 1));
+    let StartFailure::Other(why) = host.failure().await else { panic!("it has words") };
+    assert!(why.contains("is still being written to by container"), "{why}");
+
+    drop(restore);
+    fs::write(format!("{folder}/rows"), "whole\n").unwrap();
+    let spec = start(&host, 2);
+    assert_eq!(last_line(&mut host, spec).await, "whole");
 }

@@ -18,6 +18,9 @@ pub(crate) enum Volume {
         name: String,
         /// The node's name, its id, or the beginning of its id
         node: String,
+        /// Start its services although something else writes to the data
+        #[arg(long)]
+        now: bool,
         /// One JSON document
         #[arg(long)]
         json: bool,

@@ -40,9 +40,9 @@ pub(super) fn run(client: &Client, args: &Volume) -> Done {
             table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")?;
             Ok(ExitCode::SUCCESS)
         }
-        Volume::Home { name, node, json } => {
+        Volume::Home { name, node, now, json } => {
             let name = meant(name);
-            let path = format!("{}?node={}", route(&name), percent(node));
+            let path = format!("{}?node={}&now={now}", route(&name), percent(node));
             let written = client.post(&path, &serde_json::json!({}), WRITE)?;
             write::report(&written, &format!("the data of {} is on {node} by now", name.described()), *json)
         }

@@ -37,6 +37,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// A cluster without nodes and records.
+    #[must_use]
+    pub fn empty() -> Self {
+        let (nodes, down, homes, in_force, started) = Default::default();
+        Self { me: NodeId([0; 16]), nodes, down, homes, in_force, started }
+    }
+
     /// Reads it from a node's view.
     #[must_use]
     pub fn of(view: &View, stack: Option<&StackName>) -> Self {
@@ -95,7 +102,7 @@ pub struct Finding {
     pub identity: String,
     /// [`FileTree::digest`], if it is small enough to have one.
     pub digest: Option<u64>,
-    /// Something in it changed in the last seconds. Only an [`Inquiry`] with `watch` finds out.
+    /// Its files keep changing. A node looks at that only for [`Occasion::NewHome`].
     pub is_changing: bool,
 }
 
@@ -116,12 +123,23 @@ pub enum Kind {
 /// What one node asks the others.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Inquiry {
-    /// The stack whose containers of Docker Compose and whose changed copies are wanted.
-    pub stack: Option<StackName>,
+    /// Why it asks.
+    pub occasion: Occasion,
     /// Paths and named volumes to look for.
     pub names: BTreeSet<VolumeName>,
-    /// Also find out whether they are changing.
-    pub watch: bool,
+}
+
+/// Why a node asks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Occasion {
+    /// This stack is deployed. The report has its containers of Docker Compose, and its changed copies.
+    Deploy(StackName),
+    /// The asked node becomes the home of the names.
+    NewHome {
+        /// The operator says that the data is complete. Otherwise no replica starts while something writes to it.
+        is_complete: bool,
+    },
 }
 
 /// One node's answer to an [`Inquiry`].

@@ -27,8 +27,8 @@ use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload
 use dunlin_gossip::wire::codec;
 
 pub use facts::{
-    ChangedCopy, Cluster, Container, Finding, Inquiry, Kind, LocalPath, PathUse, Report, Survey, copy_name, is_within,
-    normalize,
+    ChangedCopy, Cluster, Container, Finding, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
+    is_within, normalize,
 };
 pub use notes::{Note, Obstacle, check_home};
 use paths::{Rules, Treatment};
@@ -76,7 +76,7 @@ impl Deploy {
         let names: BTreeSet<VolumeName> = paths.chain(self.homeless_volumes(cluster)).collect();
         let has_containers = self.services.values().any(|service| matches!(service.spec.workload, Workload::Docker(_)));
         let is_new = cluster.in_force.is_empty() && has_containers;
-        (is_new || !names.is_empty()).then(|| Inquiry { stack: Some(self.stack.clone()), names, watch: false })
+        (is_new || !names.is_empty()).then(|| Inquiry { occasion: Occasion::Deploy(self.stack.clone()), names })
     }
 
     /// Decides what becomes of each mounted path and named volume.

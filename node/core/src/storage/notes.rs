@@ -31,7 +31,7 @@ pub enum Note {
     NotThere { volume: VolumeName, node: String },
     /// The node that somebody calls the home of a volume or folder did not say whether it has it.
     NotChecked { volume: VolumeName, node: String },
-    /// These containers write to a volume or folder. Without any, its files changed in the last seconds.
+    /// These containers write to a volume or folder. Without any, its files keep changing.
     BeingWritten { volume: VolumeName, node: String, containers: Vec<String> },
     /// A path that looks like a file exists nowhere, and becomes a folder.
     FolderForFile { path: String },

@@ -51,11 +51,10 @@ struct World {
 impl World {
     fn new() -> Self {
         let nodes = (1..=3).map(|n| (node(n), format!("n{n}"))).collect();
-        let (down, homes, in_force, started) = Default::default();
         let (services, paths) = Default::default();
         Self {
             deploy: Deploy { stack: StackName::new("shop").unwrap(), services, paths },
-            cluster: Cluster { me: node(1), nodes, down, homes, in_force, started },
+            cluster: Cluster { me: node(1), nodes, ..Cluster::empty() },
             survey: (1..=3).map(|n| (node(n), Report::default())).collect(),
         }
     }

@@ -1,0 +1,55 @@
+//! Data that is on its way to this node: no replica starts on half of a restore.
+//!
+//! A volume or folder is *arriving* once somebody calls this node its home, or a start finds it missing. A file in
+//! `DATA/arriving` says so across restarts of the agent. The first start that finds the data at rest ends that state.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+use bollard::Docker;
+use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::VolumeName;
+use tokio::fs;
+
+use super::docker::Engine;
+use super::report::{self, Activity};
+
+impl Engine {
+    fn arrival(&self, name: &VolumeName) -> PathBuf {
+        self.place.arriving().join(format!("{:016x}", hash64(name.0.as_bytes())))
+    }
+
+    /// Notes whether a volume or folder is arriving.
+    pub(super) async fn set_arriving(&self, name: &VolumeName, is_arriving: bool) {
+        let noted: io::Result<()> = match is_arriving {
+            true => fs::create_dir_all(self.place.arriving()).await.and(fs::write(self.arrival(name), &name.0).await),
+            false => fs::remove_file(self.arrival(name)).await,
+        };
+        if let Some(error) = noted.err().filter(|error| error.kind() != ErrorKind::NotFound) {
+            tracing::warn!(%name, %error, "cannot note whether data is arriving");
+        }
+    }
+
+    /// Refuses a start while something else writes to data that is arriving.
+    pub(super) async fn await_arrivals(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
+        for name in &spec.data {
+            if !fs::try_exists(self.arrival(name)).await.unwrap_or_default() {
+                continue;
+            }
+            let by = match report::activity(docker, name).await {
+                Activity::AtRest | Activity::UsedByReplica => {
+                    self.set_arriving(name, false).await;
+                    continue;
+                }
+                Activity::Container(container) => format!(" by container {container}"),
+                Activity::Changing => String::new(),
+            };
+            return Err(StartFailure::Other(format!(
+                "{} is still being written to{by}: wait for that, or run `dunlin volume home --now` for it",
+                name.described()
+            )));
+        }
+        Ok(())
+    }
+}
