@@ -17,7 +17,7 @@ fn versioned(version: u32, order: &str) -> String {
         "services:
   web:
     command: [sh, -c, 'echo {version} >> starts; exec sleep 100000']
-    deploy: {{update_config: {{order: {order}}}}}
+    deploy: {{update_config: {{order: {order}, monitor: 100ms}}}}
 "
     )
 }

@@ -58,10 +58,10 @@ async fn dns_keys_reach_the_resolver_file_and_the_server_also_after_an_agent_res
     let options = vec![
         ContainerOption::DnsServers(vec![[192, 0, 2, 53].into(), [127, 0, 0, 1].into()]),
         ContainerOption::DnsSearch(vec!["corp.example".into()]),
-        ContainerOption::DnsOptions(vec!["timeout:3".into(), "use-vc".into()]),
+        ContainerOption::DnsOptions(vec!["timeout:5".into(), "use-vc".into()]),
     ];
     host.run(with(host.spec(1, &image.name, STAYS), options)).await;
-    let expected = "nameserver 172.17.0.1\nsearch t.dunlin.internal corp.example\noptions ndots:1 timeout:3 use-vc";
+    let expected = "nameserver 172.17.0.1\nsearch t.dunlin.internal corp.example\noptions ndots:1 timeout:5 use-vc";
     assert_eq!(inside(&host, "cat /etc/resolv.conf").trim(), expected);
 
     let address: IpAddr = inspect(&host, "{{.NetworkSettings.Networks.bridge.IPAddress}}").parse().unwrap();
