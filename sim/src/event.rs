@@ -146,5 +146,6 @@ fn told(event: &DriverEvent) -> u64 {
         DriverEvent::Used { alloc, used } => mix(alloc.0, mix(used.cpu_milli, used.memory_bytes)),
         DriverEvent::Adopted(list) => list.len() as u64,
         DriverEvent::Drivers(list) => list.len() as u64,
+        DriverEvent::Addresses(report) => report.bindings.len() as u64,
     }
 }

@@ -227,7 +227,7 @@ impl Processes {
                 vec![Effect::Tell { after, event }]
             }
             // What is simulated are processes: nobody asks for an image.
-            DriverCommand::Fetch { alloc, image } => {
+            DriverCommand::Fetch { alloc, image, .. } => {
                 let event = DriverEvent::Fetched { alloc, image, outcome: FetchOutcome::Here };
                 vec![Effect::Tell { after: MS, event }]
             }

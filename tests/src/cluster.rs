@@ -108,6 +108,8 @@ pub struct Cluster {
     capacity: [String; 2],
     /// Further options of each agent.
     options: Vec<String>,
+    /// Agents are told their address by `--bind` and `--dns`. Without that they find it, which needs a host each.
+    pub is_bound: bool,
 }
 
 impl Cluster {
@@ -192,7 +194,7 @@ impl Cluster {
             .collect();
         let capacity = capacity.map(str::to_owned);
         let options = options.iter().map(ToString::to_string).collect();
-        let mut cluster = Self { nodes, token: String::new(), root, network, capacity, options };
+        let mut cluster = Self { nodes, token: String::new(), root, network, capacity, options, is_bound: true };
         for node in &cluster.nodes {
             std::fs::create_dir_all(&node.dir).expect("a data directory");
         }
@@ -275,7 +277,9 @@ impl Cluster {
         let log = File::options().create(true).append(true).open(node.dir.join("agent.log")).expect("a log");
         let mut command = node.command(&node.binary.display().to_string());
         command.arg("agent").arg("--data-dir").arg(&node.dir).args(["--name", &node.name]);
-        command.args(["--bind", &format!("{}:7400", node.address), "--dns", &format!("{}:7453", node.address)]);
+        if self.is_bound {
+            command.args(["--bind", &format!("{}:7400", node.address), "--dns", &format!("{}:7453", node.address)]);
+        }
         let base = 22_000 + 400 * n;
         let [cpus, memory] = &self.capacity;
         command.args(["--cpus", cpus, "--memory", memory, "--ports", &format!("{base}-{}", base + 399)]);

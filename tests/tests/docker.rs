@@ -1,8 +1,14 @@
 //! Containers on a flock: deployed, found by name and reached, left alone by a killed agent, and removed with their stack.
 
+#[path = "docker/proxy.rs"]
+mod proxy;
+#[path = "docker/tags.rs"]
+mod tags;
+
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::sync::Mutex;
 
 use dunlin_test_host::engine::{Clean, Image, containers, docker};
 use dunlin_tests::cluster::{Cluster, PATIENCE, text};
@@ -46,6 +52,9 @@ configs:
   page:
     content: hunter2
 "#;
+
+/// Held by the test whose agent has port 53 on the engine's network.
+static BRIDGE_DNS: Mutex<()> = Mutex::new(());
 
 /// Dropped in this order: agents first, or they would start again what is removed.
 struct Flock {
@@ -216,6 +225,7 @@ services:
 #[test]
 fn a_container_asks_its_node_for_bare_names() {
     // One agent only: there is one port 53 on the engine's network.
+    let _dns = BRIDGE_DNS.lock();
     let options = ["--workload-dns", "auto"];
     let Some(flock) = Flock::start_with("a_container_asks_its_node_for_bare_names", 1, &options) else { return };
     let compose = ASKING.replace("${IMAGE}", &flock.image.name);

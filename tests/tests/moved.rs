@@ -1,8 +1,11 @@
 //! Hosts that come back under other addresses: all at once, or one of them beside what was left at the old one.
 
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
+use std::process::Command;
 
 use dunlin_tests::cluster::{Cluster, PATIENCE, processes_in, text};
+use dunlin_tests::env::{has_namespaces, left_out};
 use dunlin_tests::wait::until;
 
 /// What each knows of the others' addresses is wrong at once. The seed's name is not, and whoever finds the seed finds all.
@@ -65,4 +68,48 @@ fn who_ends_as_a_copy_leaves_nothing_running() {
     }
     let _rows = cluster.wait_ready(0, 2);
     assert!(!kept_in(&cluster.nodes[2].dir).is_empty(), "the moved one runs its part");
+}
+
+/// A server that listens at its node's address and nowhere else.
+const AT_OWN_ADDRESS: &str = r#"
+services:
+  web:
+    command: [sh, -c, "exec busybox httpd -f -p $$DUNLIN_ADDRESS:8088"]
+    ports: ["8088:8088"]
+    restart: "no"
+"#;
+
+#[test]
+fn running_agent_follows_its_host_to_a_new_address() {
+    if !has_namespaces() {
+        return left_out("running_agent_follows_its_host_to_a_new_address", "network namespaces need root");
+    }
+    let mut cluster = Cluster::start_on_network(1);
+    cluster.kill_agent(0);
+    cluster.is_bound = false;
+    cluster.start_agent_with(0, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
+    cluster.wait_for_all_alive();
+    let deployed = cluster.deploy(0, AT_OWN_ADDRESS, &["--wait"]);
+    assert!(deployed.status.success(), "{}", text(&deployed.stderr));
+    let (node, network) = (&cluster.nodes[0], cluster.network.as_ref().expect("a network"));
+    let ip_address = |verb: &str, address: Ipv4Addr| {
+        let (prefix, device) = (network.prefix(0), network.device(0));
+        let words = ["ip", "address", verb, &format!("{address}/24"), "dev", &device];
+        assert!(Command::new(&prefix[0]).args(&prefix[1..]).args(words).status().expect("ip").success());
+    };
+    let shows = |is_ready: bool, address: Ipv4Addr| {
+        let row = node.json(&["ps"])?[0].clone();
+        let is_shown = row["ready"] == is_ready && row["endpoint"][0] == format!("{address}:8088/tcp");
+        if is_shown { Ok(()) } else { Err(format!("{row}\n{}", node.log())) }
+    };
+
+    ip_address("del", node.address);
+    until("the replica to be unready", PATIENCE, || shows(false, node.address));
+    let [a, b, c, _] = node.address.octets();
+    let new = Ipv4Addr::new(a, b, c, 34);
+    ip_address("add", new);
+    until("the replica to serve at the new address", PATIENCE, || {
+        shows(true, new)?;
+        network.within(0, || TcpStream::connect((new, 8088))).map_err(|error| error.to_string())
+    });
 }

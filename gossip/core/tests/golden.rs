@@ -761,6 +761,7 @@ fn container_options_for_dns_hooks_and_peers_keep_their_bytes() {
     golden(&ContainerOption::IpcMode("none".into()), "36046e6f6e65");
     golden(&ContainerOption::VolumesFrom(vec![VolumesFrom { peer: container, read_only: true }]), "370101017901");
     golden(&ContainerOption::SharesVolumes, "38");
+    golden(&ContainerOption::NeverPull, "3b");
 }
 
 #[test]

@@ -321,7 +321,7 @@ pub(crate) fn address(at: IpAddr, now: IpAddr) -> CheckRow {
         return check("address", Verdict::Ok, at.to_string(), "");
     }
     let seen = format!("names lead to {at}, and this host is at {now} now");
-    check("address", Verdict::Fail, seen, "restart the agent, then services that still listen at the old address")
+    check("address", Verdict::Fail, seen, "correct --advertise and --bind if they name it, and restart the agent")
 }
 
 fn seconds(ms: u64) -> String {

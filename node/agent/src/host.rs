@@ -156,12 +156,25 @@ pub(crate) fn interface_address(name: &str) -> Option<IpAddr> {
 
 /// The addresses of this host; what cannot be read is none.
 pub(crate) fn addresses() -> BTreeSet<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let addresses = interfaces.filter_map(|interface| interface.address).filter_map(|address| {
+    interfaces().into_iter().map(|(_, address)| address).collect()
+}
+
+/// Each address of this host, with the name of its interface.
+pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))
+        Some((interface.interface_name, v4.or_else(|| address.as_sockaddr_in6().map(|v6| v6.ip().into()))?))
     });
-    addresses.collect()
+    interfaces.collect()
+}
+
+/// True for an address that means something on one link only.
+pub(crate) const fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
 }
 
 /// The address of the interface that leads to `towards`, or to the world; loopback on a host without any network.

@@ -6,6 +6,7 @@
 //!
 //! Reading order: [`settings`], [`setup`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keep`].
 
+mod addresses;
 mod admit;
 pub mod api;
 pub mod clock;
@@ -18,6 +19,7 @@ pub mod driver;
 mod events;
 pub mod gpus;
 pub mod host;
+mod images;
 pub mod keep;
 mod listens;
 pub mod lock;

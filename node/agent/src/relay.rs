@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_core::face::{Problem, ProblemKind};
+use dunlin_core::images::{Lookup, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker, VolumeName};
 use dunlin_net::{Net, RecvHalf, SendHalf};
@@ -26,7 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::api::call::Located;
 use crate::api::session::ExecBody;
 use crate::commands::Wanted;
-use crate::driver::Drivers;
+use crate::driver::{Drivers, LOOKUP};
 use crate::storage::survey;
 
 const FINE: u8 = 0;
@@ -60,6 +61,8 @@ enum Ask {
     Survey,
     /// A command inside an allocation, for a client of this user.
     Exec { by: String, command: ExecBody },
+    /// The digest of an image, as JSON of an optional [`Resolved`].
+    ResolveImage(Lookup),
 }
 
 /// Round trips of one agent to the peers with which it has links, in microseconds.
@@ -152,7 +155,7 @@ async fn asked(net: &Net, node: NodeId, ask: &Ask) -> Result<(SendHalf, RecvHalf
     let (send, mut recv) = net.request(node, header).await.map_err(|e| unavailable(e.to_string()))?;
     let patience = match ask {
         Ask::RemoveVolume { .. } | Ask::Exec { .. } => WITH_ENGINE,
-        Ask::Logs { .. } | Ask::RoundTrips | Ask::Survey => PATIENCE,
+        Ask::Logs { .. } | Ask::RoundTrips | Ask::Survey | Ask::ResolveImage(_) => PATIENCE,
     };
     let verdict = tokio::time::timeout(patience, recv.read_u8()).await;
     let verdict = verdict.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -182,6 +185,15 @@ pub(crate) async fn remove_volume(
         return drivers.remove_volume(&volume.0).await.map_err(unavailable);
     }
     asked(net, home, &Ask::RemoveVolume { volume: volume.0.clone() }).await.map(drop)
+}
+
+/// Has the engine of another node look up an image.
+pub(crate) async fn resolve_image(net: &Net, node: NodeId, lookup: &Lookup) -> Result<Option<Resolved>, Problem> {
+    let (_send, recv) = asked(net, node, &Ask::ResolveImage(lookup.clone())).await?;
+    let (mut recv, mut text) = (recv.take(MAX_REASON), Vec::new());
+    let read = tokio::time::timeout(LOOKUP + PATIENCE, recv.read_to_end(&mut text)).await;
+    read.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|e| unavailable(e.to_string()))?;
+    serde_json::from_slice(&text).map_err(|e| unavailable(e.to_string()))
 }
 
 /// What every agent has measured, or why it did not say. They are found from link to link, so that nobody has to know them all.
@@ -264,7 +276,8 @@ pub(crate) fn serve(
     let ask: Result<Ask, _> = serde_json::from_slice(header);
     let wanted = match &ask {
         Ok(Ask::Exec { by, command }) => Wanted::new(command, Asker::new(by), peer),
-        Ok(Ask::Logs { .. } | Ask::RoundTrips | Ask::RemoveVolume { .. } | Ask::Survey) | Err(_) => None,
+        Ok(Ask::Logs { .. } | Ask::RoundTrips | Ask::RemoveVolume { .. } | Ask::Survey | Ask::ResolveImage(_))
+        | Err(_) => None,
     };
     let trips = matches!(ask, Ok(Ask::RoundTrips)).then(|| write_trips(&own_trips(net))).unwrap_or_default();
     tokio::spawn(async move {
@@ -289,6 +302,10 @@ pub(crate) fn serve(
                     Ok(()) => send.write_u8(FINE).await?,
                     Err(why) => refuse(&mut send, &why).await?,
                 },
+                Ok(Ask::ResolveImage(lookup)) => {
+                    send.write_u8(FINE).await?;
+                    send.write_all(&serde_json::to_vec(&drivers.resolve_image(&lookup).await)?).await?;
+                }
                 Ok(Ask::Exec { command, .. }) => match drivers.exec(command).await {
                     Ok(running) => {
                         // As above.

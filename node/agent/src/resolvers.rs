@@ -185,6 +185,11 @@ impl Resolvers {
         found.here.or(found.of_processes).is_some()
     }
 
+    /// True if this node's server has a socket at exactly this address.
+    pub(crate) fn listens_at(&self, at: SocketAddr) -> bool {
+        self.found().listens.contains(&at)
+    }
+
     /// Reads the host's `resolv.conf`: whether it asks a server that listens there.
     pub(crate) fn read_host(&self, listens: &[SocketAddr], text: &str) {
         self.found().listens = listens.to_vec();

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::face::{DriverEvent, Event, EventKind, Input, Output, Outputs, Reply, Request, RequestId};
+use dunlin_core::images::{self, Pinning};
 use dunlin_core::skip::AtHand;
 use dunlin_core::{Node, query};
 use dunlin_gossip::face::{GossipEvent, GossipInput, GossipOutput, NoticeLevel, PersistSeq};
@@ -331,6 +332,8 @@ impl Agent {
             Call::Resolve(name, back) => drop(back.send(self.names.explain(&self.node, &name))),
             Call::Zone(back) => drop(back.send(self.names.zone())),
             Call::Searchers(at, back) => drop(back.send(seeds::searchers(self.node.gossip(), at))),
+            Call::Pinning(stack, back) => drop(back.send(Pinning::new(self.node.view(), &stack, clock::wall()))),
+            Call::ImagesInUse(back) => drop(back.send(images::in_use(self.node.view()))),
             Call::Doctor(back) => drop(back.send(self.examine())),
             Call::Rotate(back) => drop(back.send(self.rotate_for_operator())),
             Call::Events(back) => drop(back.send(self.events.follow())),

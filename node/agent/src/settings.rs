@@ -9,6 +9,7 @@ use std::time::Duration;
 use dunlin_dns::{Network, Upstream};
 use dunlin_gossip::model::{NodeName, Resources, Supply};
 
+use crate::driver::PublishOn;
 use crate::gpus::Gpu;
 use crate::resolvers::WorkloadDns;
 
@@ -61,6 +62,8 @@ pub struct Settings {
     pub rebalance: u32,
     /// Dynamic ports are taken from here.
     pub ports: RangeInclusive<u16>,
+    /// Where containers publish ports that name no address.
+    pub publish_on: PublishOn,
     /// The program that has the `keep` command (this one).
     pub keeper: PathBuf,
 }
@@ -107,6 +110,7 @@ impl Settings {
             gpus: Vec::new(),
             certificate_lifetime: dunlin_net::CERTIFICATE_LIFETIME,
             ports: 20_000..=20_100,
+            publish_on: PublishOn::Auto,
             rebalance: 0,
             keeper: "dunlin".into(),
         }

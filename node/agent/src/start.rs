@@ -18,7 +18,7 @@ use dunlin_dns::DnsError;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::face::{Boot, NoticeLevel};
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry, Tail};
+use dunlin_gossip::model::{Behind, NodeHeader, NodeName, RosterEntry, Tail};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
 use dunlin_net::{Asking, Net, NetConfig, NetError};
@@ -38,7 +38,7 @@ use crate::settings::Settings;
 use crate::setup::{self, Membership, SetupError};
 use crate::twins::{self, Overtaken, Whereabouts};
 use crate::watchdog::{self, Pulse};
-use crate::{clock, host, read};
+use crate::{addresses, clock, host, images, read};
 
 /// Events of the network that wait for the loop.
 const NET_QUEUE: usize = 4_096;
@@ -120,6 +120,8 @@ enum Ended {
     Stopped,
     /// The flock had forgotten it: once more from the beginning, now.
     StartAnew,
+    /// Its host has this address instead of the old one: it boots again there.
+    Moved(IpAddr),
     /// Peers know a newer boot of it: the same, unless that goes on.
     Overtaken,
     /// It panicked over a record: the same, without that record's meaning.
@@ -166,11 +168,11 @@ fn boots(settings: &Settings) -> Result<(), AgentError> {
     let mut left_out = BTreeSet::new();
     let mut overtaken = Overtaken::new(clock::now());
     let mut whereabouts = Whereabouts::default();
-    let (since, mut asking) = (Instant::now(), Asking::Starts);
+    let (since, mut asking, mut moved_to) = (Instant::now(), Asking::Starts, None);
     loop {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| AgentError::System { what: "a runtime", source })?;
-        let past = Past { since, asking, left_out: &left_out };
+        let past = Past { since, asking, left_out: &left_out, moved_to: moved_to.take() };
         let ended = runtime.block_on(agent(settings, &pulse, stuck.take(), &past, &mut whereabouts));
         asking = Asking::Runs;
         // Whatever still hangs on a file, a name or a child must not hold the agent up, least of all one that failed.
@@ -178,6 +180,7 @@ fn boots(settings: &Settings) -> Result<(), AgentError> {
         match ended? {
             Ended::Stopped => return Ok(()),
             Ended::StartAnew => {}
+            Ended::Moved(address) => moved_to = Some(address),
             Ended::Overtaken => {
                 if overtaken.again(clock::now()) {
                     return Err(AgentError::Overtaken { data: settings.data_dir.clone() });
@@ -202,6 +205,8 @@ struct Past<'a> {
     asking: Asking,
     /// Records at which the core panicked.
     left_out: &'a BTreeSet<u64>,
+    /// The address that the host got while the boot before ran.
+    moved_to: Option<IpAddr>,
 }
 
 /// An agent that is up, and what it listens to.
@@ -246,16 +251,21 @@ async fn agent(
 
     let lookout = tokio::spawn(resolvers::look(door.clone(), resolvers, cluster.to_string()));
     let sweeper = tokio::spawn(crate::directories::sweep(door.clone(), Arc::clone(&agent.drivers)));
+    let releases = tokio::spawn(images::release_unused(door.clone(), Arc::clone(&agent.drivers)));
     let seeds = tokio::spawn(seeds::tend(settings.join.clone(), agent.me, door, agent.net.clone(), seeds::resolve));
-    let end = agent.run(&mut sources, &mut asked).await;
+    let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
+    let (end, moved) = tokio::select! {
+        end = agent.run(&mut sources, &mut asked) => (end, None),
+        address = moves => (End::Stopped, Some(Ended::Moved(address))),
+    };
     if let End::DiskIsOld(_) = end {
         whereabouts.keep(agent.node.gossip().state());
     }
-    [seeds, lookout, sweeper].iter().for_each(|task| task.abort());
+    [seeds, lookout, sweeper, releases].iter().for_each(|task| task.abort());
     api.stop();
     let ended = close(agent, end, settings, cluster, &elsewhere).await?;
     // Whoever asked meanwhile does not ask again, and the agent may be about to begin anew.
-    let Some(name) = asked.heard_meanwhile() else { return Ok(ended) };
+    let Some(name) = asked.heard_meanwhile() else { return Ok(moved.unwrap_or(ended)) };
     tracing::info!("{name}: the agent stops; what it started runs on");
     Ok(Ended::Stopped)
 }
@@ -278,7 +288,7 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
     };
     let net = Net::start(config, net_events).await?;
     let me = membership.keys.id();
-    let at = reached_at(settings, &net, &loaded.records, me).await?;
+    let at = addresses::reached_at(settings, &net, past.moved_to.or_else(|| own_address(&loaded.records, me))).await?;
     // Before anything is sent: peers who hear of a newer boot would make the other agent believe that its disk is old. And before
     // anybody looks at workloads: the keepers of those that run belong to the other directory, so that here they seem to be gone.
     let (entry, header) = (own_entry(&loaded.records, me), own_header(&loaded.records, me));
@@ -390,17 +400,7 @@ fn drivers_config(settings: &Settings, membership: &Membership, resolvers: Arc<R
         gpus: settings.gpus.clone(),
         resolvers,
         bind: settings.bind.ip(),
-    }
-}
-
-/// Where other nodes reach this one; the second address, if it has one, is of the other family.
-async fn reached_at(settings: &Settings, net: &Net, records: &[Record], me: NodeId) -> Result<SocketAddr, AgentError> {
-    // Loopback is where a boot without any network was.
-    let before = own_address(records, me).filter(|ip| !ip.is_loopback());
-    let at = setup::still_reached_at(settings, net.local_addr(), setup::resolve(&settings.join), before).await;
-    match *settings.supply.presence.second_address {
-        Some(second) if second.is_ipv4() == at.is_ipv4() => Err(AgentError::SameFamily { second, first: at.ip() }),
-        Some(_) | None => Ok(at),
+        publish_on: settings.publish_on,
     }
 }
 
@@ -438,7 +438,7 @@ fn core(
         certificate: membership.credentials.info(),
         adopted: Vec::new(),
         supply: Tail(settings.supply.clone()),
-        later: Default::default(),
+        later: Behind(addresses::for_header(settings, at.ip())),
     };
     let config = NodeConfig {
         me,

@@ -1,6 +1,8 @@
 //! The docker driver with a real engine and images made here from Debian's `busybox-static`; without either each test
 //! names what it left out.
 
+#[path = "docker_driver/digests.rs"]
+mod digests;
 #[path = "docker_driver/engine.rs"]
 mod engine;
 #[path = "docker_driver/given.rs"]
@@ -15,6 +17,8 @@ mod keys;
 mod names;
 #[path = "docker_driver/options.rs"]
 mod options;
+#[path = "docker_driver/publishing.rs"]
+mod publishing;
 #[path = "docker_driver/registry.rs"]
 mod registry;
 #[path = "docker_driver/runs.rs"]

@@ -158,6 +158,7 @@ impl Host {
             gpus: Vec::new(),
             resolvers,
             bind: Ipv4Addr::new(127, 0, 0, 3).into(),
+            publish_on: Default::default(),
         };
         Self { drivers: Drivers::start(config, sender).await.unwrap(), events, dir, kept }
     }
@@ -243,6 +244,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         alloc: alloc(),
         attempt,
         second_address: None,
+        host_ips: Default::default(),
         labels: BTreeMap::new(),
         replica: ReplicaKey {
             service: ServiceKey { stack: StackName::new("test").unwrap(), service: ServiceName::new("web").unwrap() },
@@ -475,7 +477,9 @@ async fn a_taken_port_is_found_first() {
     let mut with_port = spec(1, "echo started");
     with_port.ports = vec![port(number)];
     host.drivers.command(DriverCommand::Start(Box::new(with_port)));
-    let failure = StartFailure::PortTaken(number);
+    let name = std::fs::read_to_string("/proc/self/comm").unwrap().trim().to_owned();
+    let holder = dunlin_gossip::model::PortHolder::Process { name, pid: std::process::id() };
+    let failure = StartFailure::PortTaken(number, Some(holder));
     assert_eq!(host.event().await, DriverEvent::StartFailed { alloc: alloc(), attempt: 1, failure });
     assert_eq!(host.log(None).await, "");
 }

@@ -245,6 +245,9 @@ pub(crate) struct Agent {
     /// This host's address of the other family, IPv6 beside IPv4: names answer with it too, and containers publish their ports there
     #[arg(long, value_name = "ADDR")]
     pub(crate) second_address: Option<IpAddr>,
+    /// Where containers publish ports without host_ip: auto, private (no public address but this node's), all, advertised [default: auto]
+    #[arg(long, value_name = "WHERE")]
+    pub(crate) publish_on: Option<String>,
     /// Where to answer DNS, UDP and TCP; repeat for more [default: 127.0.0.1:7453, and unless --workload-dns says otherwise port 53
     /// of the addresses where other nodes reach this one, if it is free]
     #[arg(long, value_name = "ADDR:PORT")]

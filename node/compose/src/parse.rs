@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_core::images::PullPolicy;
 use dunlin_core::never::{Part, exclude, never, unanswered_service, unanswered_stack};
 use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
@@ -53,6 +54,8 @@ pub struct Project {
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
     /// How each mounted path of the host is written, by its normalized form.
     pub paths: BTreeMap<String, PathUse>,
+    /// When a deploy asks the registry for each service's image, where the file says so.
+    pub pulls: BTreeMap<ServiceName, PullPolicy>,
     /// What the author should know of a file that is accepted, sorted by place.
     pub warnings: Vec<Problem>,
 }
@@ -94,11 +97,11 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
-        Some(((name, services, waves), paths)) if clean => {
+        Some(((name, services, waves, pulls), paths)) if clean => {
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
-            Ok(Project { name, services, waves, policies, paths, warnings })
+            Ok(Project { name, services, waves, policies, paths, pulls, warnings })
         }
         Some(_) | None => Err(errors),
     }
@@ -106,7 +109,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
 
 /// Services, and how they are updated.
 pub(crate) type Services = BTreeMap<ServiceName, (Service, RolloutPolicy)>;
-type Found = (Option<StackName>, Services, Option<Waves>);
+type Found = (Option<StackName>, Services, Option<Waves>, BTreeMap<ServiceName, PullPolicy>);
 
 fn document(root: &Node, variables: Variables<'_>, idle: &Idle, log: &mut Log<'_>) -> Option<Found> {
     let root = Value::new(String::new(), root);
@@ -132,8 +135,9 @@ fn document(root: &Node, variables: Variables<'_>, idle: &Idle, log: &mut Log<'_
     fields::networks(fields.member("networks"), services, log);
     fields::check_container_names(services, log);
     let order = Order::read(services, idle, log);
+    let pulls = fields::pull_policies(services, log);
     let services = all(services, name.as_ref(), (variables, &volumes, &order), log);
-    Some((name, services, waves))
+    Some((name, services, waves, pulls))
 }
 
 /// The name of a stack, by the rules for `name`.

@@ -131,7 +131,7 @@ pub(crate) const SERVICE: Table = Table {
         ("profiles", Used),
         ("provider", Refused("providers are not supported", "run it as a service")),
         ("pull_policy", Used),
-        ("pull_refresh_after", Refused("pull policies are not supported yet", "remove it")),
+        ("pull_refresh_after", Used),
         ("read_only", Used),
         ("restart", Used),
         ("runtime", Used),

@@ -306,6 +306,9 @@ fn meets_without_driver(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'
 
 /// What the nodes have instead.
 fn offered(constraint: &Constraint, nodes: &[Candidate<'_>]) -> String {
+    if constraint.address().is_some() {
+        return "a port's host_ip names that address: correct it, or leave it out".to_string();
+    }
     let values: BTreeSet<String> = nodes
         .iter()
         .filter_map(|n| {

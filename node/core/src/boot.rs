@@ -309,6 +309,7 @@ impl Node {
                 own.record.phase = Phase::Running;
             }
             own.unhealthy_since = None;
+            own.note_address_change(&self.config.header);
             own.runs_at(found.as_ref().and_then(|f| f.instance), &self.config.header, now);
         } else if !ended && !stopping {
             own.record.ready = false;

@@ -33,6 +33,7 @@ mod edit;
 mod engine;
 pub mod face;
 mod holddown;
+pub mod images;
 mod isolation;
 mod job;
 mod leave;

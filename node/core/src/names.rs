@@ -246,8 +246,13 @@ fn node_change(view: &View, node: NodeId) -> NameChange {
 fn about(view: &View, service: &ServiceKey, force: &InForce) -> About {
     let kept = view.kept(service).map(|(revision, kept)| (revision, &kept.service));
     let all = kept.chain([(force.revision, &force.service)]);
-    let labelled = all.filter(|(_, service)| !service.spec.labels().is_empty());
-    let labels = labelled.map(|(revision, service)| (revision, service.spec.labels().clone())).collect();
+    let labels = all.map(|(revision, service)| {
+        let mut labels = service.spec.labels().clone();
+        // Whoever may ask for names need not learn which images run.
+        labels.remove(crate::images::WRITTEN_LABEL);
+        (revision, labels)
+    });
+    let labels = labels.filter(|(_, labels)| !labels.is_empty()).collect();
     let kind = force.service.mode.kind();
     // Each run of a cron service has slots of its own.
     let replicas = force.service.mode.count().filter(|_| kind != ServiceKind::Cron).unwrap_or(0);

@@ -145,7 +145,9 @@ impl Network {
         format!("{}br", self.tag)
     }
 
-    fn device(&self, n: usize) -> String {
+    /// The name of a host's network device.
+    #[must_use]
+    pub fn device(&self, n: usize) -> String {
         format!("{}i", self.hosts[n].0)
     }
 

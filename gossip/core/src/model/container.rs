@@ -8,7 +8,7 @@ use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BlockIo, CpuScheduling, EngineDevices, Hook, Mount, Peer, Shipment, VolumesFrom, Workload};
+use super::{BlockIo, CpuScheduling, EngineDevices, Hook, Image, Mount, Peer, Shipment, VolumesFrom, Workload};
 use crate::time::Duration;
 
 /// One thing that a specification says of its container. What it leaves unsaid is the image's and the engine's matter.
@@ -135,6 +135,16 @@ pub enum ContainerOption {
     Shipments(Vec<Shipment>),
     /// For mounts of volumes, by target: the path inside the volume that is mounted instead of all of it.
     Subpaths(BTreeMap<String, String>),
+    /// No node pulls its image: `pull_policy: never`.
+    NeverPull,
+}
+
+impl Image {
+    /// True if a node that lacks the image may pull it.
+    #[must_use]
+    pub fn may_pull(&self) -> bool {
+        !self.options.contains(&ContainerOption::NeverPull)
+    }
 }
 
 impl Workload {

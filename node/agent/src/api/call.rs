@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use dunlin_core::face::{Problem, ProblemKind, Reply, Request};
+use dunlin_core::images::Pinning;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedRow, Rostered};
 use dunlin_core::storage::{Cluster, Decided};
@@ -45,7 +46,13 @@ pub(crate) enum Question {
     /// Why is a replica where it is?
     Explain(String),
     /// What would this deploy do?
-    Plan { stack: StackName, decided: Decided, policies: BTreeMap<ServiceName, RolloutPolicy> },
+    Plan {
+        stack: StackName,
+        decided: Decided,
+        policies: BTreeMap<ServiceName, RolloutPolicy>,
+        /// Warnings about its images.
+        warnings: Vec<String>,
+    },
     /// What would these changes of the flock do?
     WhatIf(Vec<Change>),
 }
@@ -128,6 +135,10 @@ pub(crate) enum Call {
     Zone(oneshot::Sender<Arc<Zone>>),
     /// How many members are alive, if another one is not, and at which of these addresses none of them is.
     Searchers(Vec<SocketAddr>, oneshot::Sender<Option<Searchers>>),
+    /// What a deploy of this stack needs to know to pin its images.
+    Pinning(StackName, oneshot::Sender<Pinning>),
+    /// The images that revisions name.
+    ImagesInUse(oneshot::Sender<BTreeSet<String>>),
     /// What goes wrong here.
     Doctor(oneshot::Sender<Examined>),
     /// A new authority shall be made.
@@ -235,6 +246,14 @@ impl Door {
 
     pub(crate) async fn zone(&self) -> Result<Arc<Zone>, Problem> {
         self.ask(Call::Zone).await
+    }
+
+    pub(crate) async fn pinning(&self, stack: StackName) -> Result<Pinning, Problem> {
+        self.ask(|back| Call::Pinning(stack, back)).await
+    }
+
+    pub(crate) async fn images_in_use(&self) -> Result<BTreeSet<String>, Problem> {
+        self.ask(Call::ImagesInUse).await
     }
 
     pub(crate) async fn examine(&self) -> Result<Examined, Problem> {

@@ -12,6 +12,7 @@ use super::Context;
 use super::call::Question;
 use super::routes::{Answer, asked, json, keep, new_stack, within};
 use super::types::{DeployBody, PlanBody};
+use crate::images;
 use crate::storage::survey;
 
 /// For all nodes to learn of a home. A node that lags longer finds it before or soon after the services.
@@ -21,20 +22,27 @@ const AT_A_TIME: usize = 64;
 
 /// `POST /v1/plan`.
 pub(super) async fn plan(context: &Arc<Context>, body: PlanBody) -> Result<Answer, Problem> {
-    let PlanBody { stack, services, paths, policies } = body;
+    let PlanBody { stack, mut services, paths, policies, pulls } = body;
     let stack = new_stack(&stack)?;
+    let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
-    asked(context, Question::Plan { stack, decided, policies }).await
+    asked(context, Question::Plan { stack, decided, policies, warnings }).await
 }
 
 /// `POST /v1/deploy`.
 pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody) -> Result<Answer, Problem> {
-    let DeployBody { stack, services, paths, policies, waves, ack, timeout_ms } = body;
+    let DeployBody { stack, mut services, paths, policies, pulls, waves, ack, timeout_ms } = body;
     let stack = new_stack(&stack)?;
+    let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
     if !decided.homes.is_empty() {
         // A deploy that the core would refuse must leave no homes behind.
-        let plan = Question::Plan { stack: stack.clone(), decided: decided.clone(), policies: policies.clone() };
+        let plan = Question::Plan {
+            stack: stack.clone(),
+            decided: decided.clone(),
+            policies: policies.clone(),
+            warnings: Vec::new(),
+        };
         context.door.question(plan).await?;
     }
     let Decided { services, homes, notes } = decided;
@@ -42,6 +50,7 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody)
     let request = Request::Deploy { stack, services, policies, waves, ack, timeout: within(timeout_ms) };
     let mut written = keep(context, by, request).await?;
     written.warnings.splice(..0, notes.iter().map(ToString::to_string));
+    written.warnings.extend(warnings);
     json(StatusCode::OK, &written)
 }
 

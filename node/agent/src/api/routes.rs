@@ -40,13 +40,12 @@ use super::types::{
 };
 use super::volumes;
 use super::{Context, MAX_READERS};
-use crate::clock;
 use crate::doctor::{self, Examined};
 use crate::names::RESOLV_CONF;
 use crate::read;
 use crate::relay::{self, Part, Trips};
 use crate::resolvers;
-use crate::setup;
+use crate::{addresses, clock, setup};
 
 /// Largest body of a request.
 const MAX_BODY: usize = 8 << 20;
@@ -136,6 +135,7 @@ async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
     let at = context.at.ip();
     let now = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(at)).await;
     checks.push(doctor::address(at, now.ip()));
+    checks.push(addresses::check_publishing(settings, at));
     checks.push(doctor::dns(&dns, &zone).await);
     let text = tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default();
     let knows_us = resolvers::host_knows(&text, &zone, &cluster).await;

@@ -8,6 +8,7 @@ mod event;
 use std::collections::BTreeMap;
 
 use dunlin_core::face::{Ack, ProblemKind};
+use dunlin_core::images::PullPolicy;
 use dunlin_core::query::ModelObject;
 use dunlin_core::query::ask::Change;
 use dunlin_core::storage::LocalPath;
@@ -37,6 +38,10 @@ pub struct DeployBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
+    /// When the registry is asked for each one's image, where that was said; otherwise at every deploy.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    pub pulls: BTreeMap<ServiceName, PullPolicy>,
     /// When to answer.
     #[serde(default)]
     pub ack: Ack,
@@ -61,6 +66,10 @@ pub struct PlanBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
+    /// When the registry is asked for each one's image, where that was said; otherwise at every deploy.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    pub pulls: BTreeMap<ServiceName, PullPolicy>,
 }
 
 /// `POST /v1/whatif`: what changes of the flock would do.

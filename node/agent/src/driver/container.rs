@@ -7,6 +7,7 @@
 
 mod live;
 mod output;
+mod restarted;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -123,10 +124,10 @@ impl Container {
                     None => return,
                 },
                 Some(live) => {
-                    let due = live.due();
+                    let (due, may_restart) = (live.due(), live.may_restart());
                     tokio::select! {
                         biased;
-                        exit = self.engine.end(&live.id) => Wake::Ended(exit),
+                        exit = self.engine.final_end(&live.id, may_restart) => Wake::Ended(exit),
                         order = orders.recv() => match order {
                             Some(order) => Wake::Order(order),
                             None => return,
@@ -187,7 +188,7 @@ impl Container {
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
             (None, _) => {
-                let launched = self.launch(&spec, orders).await;
+                let launched = self.launch_past_previous(&spec, orders).await;
                 self.engine.launched(alloc, matches!(launched, Ok(Some(_)))).await;
                 match launched {
                     Ok(Some(live)) => {
@@ -218,7 +219,7 @@ impl Container {
             Err(NotStarted::NoImage) => {
                 let Workload::Docker(image) = &spec.workload else { return Err(StartFailure::NoDriver) };
                 let engine = Arc::clone(&self.engine);
-                match self.attend(engine.pull(&image.image), spec.attempt, &mut lease, orders).await {
+                match self.attend(engine.pull(&image.image, image.may_pull()), spec.attempt, &mut lease, orders).await {
                     Some(pulled) => pulled?,
                     None => return Ok(None),
                 }

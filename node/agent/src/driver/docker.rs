@@ -5,8 +5,10 @@
 //! node's is never touched, whatever its name.
 
 mod bindings;
+mod digests;
 mod patience;
 mod pulls;
+mod restarts;
 mod states;
 
 use std::future::Future;
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, DeviceMapping, DeviceRequest, HostConfig,
+    ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, DeviceMapping, DeviceRequest, HostConfig, PortMap,
 };
 use bollard::query_parameters::{
     KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
@@ -30,10 +32,11 @@ use dunlin_gossip::model::{AllocId, Image, Logging, StackName, Workload};
 use futures_util::{Stream, StreamExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(crate) use digests::LOOKUP;
 use pulls::Pulls;
 
 use super::place::Place;
-use super::{bridge, cgroup, logging, options, ports, volumes};
+use super::{PublishOn, bridge, cgroup, logging, options, volumes};
 use crate::gpus::{self, Access, Gpu};
 use crate::keep::record;
 use crate::resolvers::Resolvers;
@@ -56,6 +59,7 @@ pub(super) struct Engine {
     host: String,
     seen: Mutex<Seen>,
     pulls: Pulls,
+    publish_on: PublishOn,
     /// The GPUs of this host, by number.
     gpus: Vec<Gpu>,
     pub(super) resolvers: Arc<Resolvers>,
@@ -126,12 +130,13 @@ impl Engine {
         gpus: Vec<Gpu>,
         resolvers: Arc<Resolvers>,
         place: Place,
+        publish_on: PublishOn,
     ) -> Self {
         if !host.starts_with("unix://") {
             tracing::warn!(host, "DOCKER_HOST names no unix socket: containers do not run on this node");
         }
         let (seen, pulls, fresh) = (Mutex::default(), Pulls::new(), Mutex::default());
-        Self { cluster, node, host, seen, pulls, gpus, resolvers, place, fresh }
+        Self { cluster, node, host, seen, pulls, publish_on, gpus, resolvers, place, fresh }
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -187,7 +192,7 @@ impl Engine {
     /// Makes the container of an attempt; its id. No other container of the allocation may run.
     pub(super) async fn make(&self, spec: &StartSpec) -> Result<String, NotStarted> {
         let docker = self.client().map_err(NotStarted::Failed)?;
-        ports::free_for_container(spec).map_err(NotStarted::Failed)?;
+        let bindings = self.port_map(spec).map_err(NotStarted::Failed)?;
         let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
         self.resolvers.first_look().await;
         let spec = &self.prepare_mounts(&docker, spec).await.map_err(NotStarted::Failed)?;
@@ -200,12 +205,15 @@ impl Engine {
             })?,
             false => String::new(),
         };
-        let mut body = self.body(spec, image, run);
+        let mut body = self.body(spec, image, run, bindings);
         self.give(spec, &mut body).await.map_err(NotStarted::Failed)?;
         self.join_peers(spec, &mut body).await.map_err(NotStarted::Failed)?;
         self.save_options(spec).await.map_err(NotStarted::Failed)?;
         match self.create(&docker, &name, spec, body).await {
-            Ok(made) => Ok(made.id),
+            Ok(made) => {
+                self.keep_image(&image.image).await;
+                Ok(made.id)
+            }
             // A volume's driver may be missing as well.
             Err(error) if status(&error) == Some(404) && !text(&error).contains("volume plugin") => {
                 // What is there when its image has come, somebody else has made.
@@ -223,8 +231,7 @@ impl Engine {
         begun.map_err(|error| refused(&error, spec))
     }
 
-    fn body(&self, spec: &StartSpec, image: &Image, run: String) -> ContainerCreateBody {
-        let bindings = bindings::port_map(spec);
+    fn body(&self, spec: &StartSpec, image: &Image, run: String, bindings: PortMap) -> ContainerCreateBody {
         let labels = [
             ("cluster", self.cluster.to_string()),
             ("node", self.node.to_string()),
@@ -445,7 +452,7 @@ pub(super) fn unanswered(error: &Error) -> String {
 
 fn refused(error: &Error, spec: &StartSpec) -> StartFailure {
     match bindings::taken_port(&text(error), spec) {
-        Some(port) => StartFailure::PortTaken(port),
+        Some(port) => StartFailure::PortTaken(port, None),
         None => StartFailure::Other(volumes::without_options(unanswered(error), spec.workload.mounts())),
     }
 }
@@ -506,7 +513,7 @@ mod tests {
         for host in ["tcp://127.0.0.1:2375", "unix:///nonexistent/docker.sock"] {
             let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
             let place = Place::new(dir.path(), cluster, node).unwrap();
-            let engine = Engine::new(cluster, node, host.to_owned(), Vec::new(), resolvers, place);
+            let engine = Engine::new(cluster, node, host.to_owned(), Vec::new(), resolvers, place, PublishOn::Auto);
             assert!(!engine.look(PING).await);
             assert_eq!(engine.list(None).await, Err(StartFailure::NoDriver));
             assert!(!engine.signal("x", "SIGTERM").await);

@@ -14,6 +14,7 @@ use tokio::process::Command;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::cgroup::{self, Bounds, Cgroups};
+use super::docker::Engine;
 use super::link::{Link, try_lock};
 use super::place::{Found, Place};
 use super::runner::blocking;
@@ -46,6 +47,8 @@ pub(super) struct Exec {
     pub(super) resolvers: Arc<Resolvers>,
     /// Notified when an allocation has released its replica's directory.
     pub(super) released: Notify,
+    /// Knows the containers that may hold a port.
+    pub(super) engine: Arc<Engine>,
     events: mpsc::Sender<DriverEvent>,
 }
 
@@ -55,7 +58,7 @@ impl Exec {
         cluster: ClusterId,
         node: NodeId,
         keeper: PathBuf,
-        resolvers: Arc<Resolvers>,
+        engine: Arc<Engine>,
         events: mpsc::Sender<DriverEvent>,
     ) -> Self {
         let cgroups = Cgroups::detect();
@@ -66,8 +69,9 @@ impl Exec {
                  groups are of version 2, as a service of its user's own systemd (systemctl --user)"
             );
         }
+        let resolvers = Arc::clone(&engine.resolvers);
         let (starting, released) = (Semaphore::new(MAX_STARTING), Notify::new());
-        Self { place, cluster, node, keeper, cgroups, starting, resolvers, released, events }
+        Self { place, cluster, node, keeper, cgroups, starting, resolvers, released, engine, events }
     }
 
     /// Finds the processes that earlier agents left. Waits for the disk.
@@ -104,7 +108,7 @@ impl Exec {
 
     /// Everything before the keeper: ports, directories, control group, names, specification. Waits for the disk.
     pub(super) fn prepare(&self, spec: &StartSpec) -> Result<(PathBuf, std::fs::File), StartFailure> {
-        ports::free(&spec.ports, spec.address)?;
+        ports::free(spec)?;
         let keep = self.keep_spec(spec)?;
         let written = self.place.make_linked(spec.alloc, spec.attempt, &keep.replica).and_then(|dir| {
             let lock = try_lock(&dir)?.ok_or_else(|| std::io::Error::other("another keeper has it"))?;

@@ -60,9 +60,12 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use books::{Books, New};
 use container::Container;
 use docker::Engine;
+pub(crate) use docker::LOOKUP;
 use exec::Exec;
 use guard::Guards;
 use place::Place;
+pub use ports::PublishOn;
+pub(crate) use ports::{Publisher, listened_at};
 use runner::{Runner, Taken};
 use usage::Meter;
 
@@ -112,6 +115,8 @@ pub struct DriversConfig {
     pub resolvers: Arc<Resolvers>,
     /// Where the agent itself listens; unspecified: everywhere.
     pub bind: IpAddr,
+    /// Where containers publish ports that name no address.
+    pub publish_on: PublishOn,
 }
 
 /// What an allocation's task is told.
@@ -169,11 +174,12 @@ impl Drivers {
         engine: String,
         events: mpsc::Sender<DriverEvent>,
     ) -> io::Result<Self> {
-        let DriversConfig { data_dir, cluster, node, keeper, gpus, resolvers, bind } = config;
+        let DriversConfig { data_dir, cluster, node, keeper, gpus, resolvers, bind, publish_on } = config;
         let place = Place::new(&data_dir, cluster, node)?;
         let guards = Arc::new(Guards::new(&data_dir, keeper.clone(), engine.clone())?);
-        let exec = Arc::new(Exec::new(place.clone(), cluster, node, keeper, Arc::clone(&resolvers), events.clone()));
-        let engine = Arc::new(Engine::new(cluster, node, engine, gpus, Arc::clone(&resolvers), place));
+        let engine = Engine::new(cluster, node, engine, gpus, Arc::clone(&resolvers), place.clone(), publish_on);
+        let engine = Arc::new(engine);
+        let exec = Arc::new(Exec::new(place, cluster, node, keeper, Arc::clone(&engine), events.clone()));
         let engine_answers = AtomicBool::new(engine.look(FIRST_LOOK).await);
         let shared = Arc::new(Shared {
             exec,
@@ -203,10 +209,10 @@ impl Drivers {
                 self.shared.order(spec.alloc, Order::Start(spec));
             }
             DriverCommand::Stop { alloc, stop } => self.shared.order(alloc, Order::Stop(stop)),
-            DriverCommand::Fetch { alloc, image } => {
+            DriverCommand::Fetch { alloc, image, may_pull } => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(async move {
-                    let outcome = shared.engine.fetch(&image).await;
+                    let outcome = shared.engine.fetch(&image, may_pull).await;
                     shared.tell(DriverEvent::Fetched { alloc, image, outcome }).await;
                 });
             }
@@ -436,6 +442,7 @@ impl Shared {
                 return;
             }
         };
+        self.engine.remove_revived(&found).await;
         let removals = futures_util::stream::iter(found).for_each_concurrent(MAX_ADOPTING, async |found| {
             let known = self.books().kind(found.alloc) == Some(DriverKind::Docker);
             if !known && self.engine.stop_and_remove(&found).await {

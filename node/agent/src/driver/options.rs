@@ -60,6 +60,8 @@ fn set_one(
         O::Logging(said) => host.log_config = Some(logging::config(said)),
         O::HostNetwork => set_network_without_ports("host", body, host),
         O::NoNetwork => set_network_without_ports("none", body, host),
+        // A start that finds no image reads it.
+        O::NeverPull => {}
         O::Runtime(name) => host.runtime = Some(name),
         O::MemorySwap(bytes) => host.memory_swap = Some(bytes),
         O::MemorySwappiness(percent) => host.memory_swappiness = Some(percent.into()),

@@ -1,13 +1,23 @@
 //! Where can a workload listen, and is a port free there? Tried by binding it, just before a start.
 
+mod holder;
+mod publish;
+mod sockets;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::sync::LazyLock;
 
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::face::{AddressReport, DriverEvent, StartFailure, StartSpec};
 use dunlin_dns::Network;
 use dunlin_gossip::model::{Protocol, PublishedPort, Reach};
 
+pub(super) use holder::name_holder;
+pub use publish::PublishOn;
+pub(crate) use publish::Publisher;
+
+use super::Drivers;
 use crate::host;
 
 /// Tells what listens on its host itself where to.
@@ -23,7 +33,8 @@ pub(super) fn settle(spec: &mut StartSpec, bind: IpAddr) {
     }
 }
 
-fn listened_at(address: IpAddr, bind: IpAddr) -> IpAddr {
+/// Where this host listens to be reached at an address. `bind` is where the agent itself listens.
+pub(crate) fn listened_at(address: IpAddr, bind: IpAddr) -> IpAddr {
     let tried = UdpSocket::bind((address, 0));
     let is_missing = tried.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable);
     if is_missing { instead_of(address, bind, &host::addresses()) } else { address }
@@ -34,8 +45,6 @@ fn listened_at(address: IpAddr, bind: IpAddr) -> IpAddr {
 /// It is a translation's if the agent was told to listen elsewhere, or if it is public and this host has no public one. Any
 /// other may come in a moment (DHCP, a VPN): who listened on all addresses meanwhile would be open to the Internet.
 fn instead_of(missing: IpAddr, bind: IpAddr, own: &BTreeSet<IpAddr>) -> IpAddr {
-    let private = Network::private();
-    let is_public = |ip: IpAddr| !private.iter().any(|network| network.contains(ip));
     let is_alike = |ip: IpAddr| ip.is_ipv4() == missing.is_ipv4();
     if is_alike(bind) && !bind.is_unspecified() {
         return bind;
@@ -57,45 +66,93 @@ pub(super) fn seen_from_here(address: IpAddr, bind: IpAddr) -> IpAddr {
     }
 }
 
-/// Tries a process's ports at its address and at the wildcard, since nobody knows which of them it will bind.
-///
-/// # Errors
-/// As [`free_at`].
-pub(super) fn free(ports: &[PublishedPort], address: IpAddr) -> Result<(), StartFailure> {
-    free_at(ports, &[address, IpAddr::V4(Ipv4Addr::UNSPECIFIED)])
+fn is_public(ip: IpAddr) -> bool {
+    static PRIVATE: LazyLock<Vec<Network>> = LazyLock::new(Network::private);
+    !PRIVATE.iter().any(|network| network.contains(ip))
 }
 
-/// Tries a container's ports where its engine is to publish them, or as a process's if it has its host's network.
-///
-/// # Errors
-/// As [`free_at`].
-pub(super) fn free_for_container(spec: &StartSpec) -> Result<(), StartFailure> {
-    if spec.workload.is_on_host_network() {
-        return free(&spec.ports, spec.address);
+/// True if two sockets on these addresses cannot have the same port.
+pub(super) fn overlaps(a: IpAddr, b: IpAddr) -> bool {
+    a == b || (a.is_ipv4() == b.is_ipv4() && (a.is_unspecified() || b.is_unspecified()))
+}
+
+/// The addresses at which a port has to be free. Nobody knows whether a program on the host's network binds its node's
+/// address or the wildcard, so it needs both.
+fn required(spec: &StartSpec, port: &PublishedPort) -> Vec<IpAddr> {
+    match (spec.host_ips.exclusive(&port.name), port.reach) {
+        (Some(named), _) => named.to_vec(),
+        (None, Reach::Node) => vec![Ipv4Addr::LOCALHOST.into()],
+        (None, Reach::Flock) if spec.workload.is_on_host_network() => vec![spec.address, Ipv4Addr::UNSPECIFIED.into()],
+        (None, Reach::Flock) => [Some(spec.address), spec.second_address].into_iter().flatten().collect(),
     }
-    free_at(&spec.ports, &[spec.address])
 }
 
-/// Tries ports at these addresses. One that needs rights is the workload's own business.
+/// Tries each port of a workload at the addresses where it has to be.
 ///
 /// # Errors
 /// The first port that another process has, or an address that no interface has.
-fn free_at(ports: &[PublishedPort], addresses: &[IpAddr]) -> Result<(), StartFailure> {
-    let local = [IpAddr::V4(Ipv4Addr::LOCALHOST)];
-    for port in ports {
-        let addresses = if port.reach == Reach::Node { &local[..] } else { addresses };
-        for ip in addresses {
-            match bound(port.protocol, SocketAddr::new(*ip, port.outer)).map_err(|error| error.kind()) {
-                Err(io::ErrorKind::AddrInUse) => return Err(StartFailure::PortTaken(port.outer)),
-                Err(io::ErrorKind::AddrNotAvailable) => {
-                    let text = format!("no interface has {ip} (yet), where port {} is to be reached", port.outer);
-                    return Err(StartFailure::Other(text));
-                }
-                Ok(()) | Err(_) => {}
+pub(super) fn free(spec: &StartSpec) -> Result<(), StartFailure> {
+    spec.ports.iter().try_for_each(|port| free_at(port, &required(spec, port)))
+}
+
+/// The addresses at which the engine is to publish each port of a container.
+///
+/// # Errors
+/// As [`free`].
+pub(super) fn publish(
+    spec: &StartSpec,
+    setting: PublishOn,
+) -> Result<Vec<(&PublishedPort, BTreeSet<IpAddr>)>, StartFailure> {
+    free(spec)?;
+    if spec.ports.is_empty() || spec.workload.is_on_host_network() {
+        return Ok(Vec::new());
+    }
+    let host = host::addresses();
+    let addresses = |port: &PublishedPort| {
+        let own = required(spec, port);
+        if port.reach == Reach::Node || spec.host_ips.exclusive(&port.name).is_some() {
+            return own.into_iter().collect();
+        }
+        Publisher { setting, own, host: &host }.choose(spec.host_ips.of(&port.name), |ip| is_free(port, ip))
+    };
+    Ok(spec.ports.iter().map(|port| (port, addresses(port))).collect())
+}
+
+/// Tries a port at these addresses. One that needs rights is the workload's own business.
+fn free_at(port: &PublishedPort, addresses: &[IpAddr]) -> Result<(), StartFailure> {
+    for ip in addresses {
+        match bound(port.protocol, SocketAddr::new(*ip, port.outer)).map_err(|error| error.kind()) {
+            Err(io::ErrorKind::AddrInUse) => return Err(StartFailure::PortTaken(port.outer, None)),
+            Err(io::ErrorKind::AddrNotAvailable) => {
+                let text = format!("no interface has {ip} (yet), where port {} is to be reached", port.outer);
+                return Err(StartFailure::Other(text));
             }
+            Ok(()) | Err(_) => {}
         }
     }
     Ok(())
+}
+
+/// True if the engine can have a port at an address. An agent that is not root may not try a low port itself.
+fn is_free(port: &PublishedPort, ip: IpAddr) -> bool {
+    match bound(port.protocol, SocketAddr::new(ip, port.outer)) {
+        Ok(()) => true,
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let sockets = sockets::holding(port.protocol, port.outer);
+            host::has_address(ip) && !sockets.iter().any(|socket| overlaps(socket.ip, ip))
+        }
+        Err(_) => false,
+    }
+}
+
+impl Drivers {
+    /// Adds the bindings of this node's containers to a report and sends it to the core, after the adoption.
+    pub async fn report_addresses(&self, mut report: AddressReport) {
+        if self.shared.is_open.subscribe().wait_for(|is_open| *is_open).await.is_ok() {
+            report.bindings = self.shared.engine.list_bindings().await.unwrap_or_default();
+            self.shared.tell(DriverEvent::Addresses(Box::new(report))).await;
+        }
+    }
 }
 
 fn bound(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
@@ -122,23 +179,20 @@ mod tests {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let tcp = TcpListener::bind((address, 0)).unwrap();
         let number = tcp.local_addr().unwrap().port();
-        assert_eq!(free(&[port(Protocol::Tcp, number)], address), Err(StartFailure::PortTaken(number)));
+        assert_eq!(free_at(&port(Protocol::Tcp, number), &[address]), Err(StartFailure::PortTaken(number, None)));
         let udp = UdpSocket::bind((address, 0)).unwrap();
         let number = udp.local_addr().unwrap().port();
-        assert_eq!(free(&[port(Protocol::Udp, number)], address), Err(StartFailure::PortTaken(number)));
+        assert_eq!(free_at(&port(Protocol::Udp, number), &[address]), Err(StartFailure::PortTaken(number, None)));
         drop(udp);
-        assert_eq!(free(&[port(Protocol::Udp, number)], address), Ok(()));
+        assert_eq!(free_at(&port(Protocol::Udp, number), &[address]), Ok(()));
     }
 
     #[test]
     fn an_address_that_no_interface_has_is_told_where_others_are_to_reach_it() {
         // For documentation (RFC 5737).
         let missing = address("192.0.2.1");
-        let mut ports = [port(Protocol::Tcp, 0)];
-        let Err(StartFailure::Other(said)) = free(&ports, missing) else { panic!("it is free") };
+        let Err(StartFailure::Other(said)) = free_at(&port(Protocol::Tcp, 0), &[missing]) else { panic!("it is free") };
         assert!(said.starts_with("no interface has 192.0.2.1 (yet)"), "{said}");
-        ports[0].reach = Reach::Node;
-        assert_eq!((free(&ports, missing), free(&[], missing)), (Ok(()), Ok(())));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::PublishOn;
 use super::docker::{self, Engine, State};
 use super::link::{Link, try_lock};
 use super::place::{Found, Place};
@@ -42,7 +43,8 @@ pub(crate) async fn end_all(data: &Path, cluster: ClusterId, node: NodeId, resol
             return;
         }
     };
-    let engine = Engine::new(cluster, node, docker::host_from_environment(), Vec::new(), resolvers, place.clone());
+    let host = docker::host_from_environment();
+    let engine = Engine::new(cluster, node, host, Vec::new(), resolvers, place.clone(), PublishOn::default());
     tokio::join!(stop_all(&place, "its node runs elsewhere, too"), end_containers(&engine, twin));
 }
 
@@ -166,7 +168,15 @@ mod tests {
         let docker = UnixListener::bind(&socket).unwrap();
         let resolvers = Arc::new(Resolvers::new("dunlin.internal"));
         let place = Place::new(dir.path(), cluster, node).unwrap();
-        let engine = Engine::new(cluster, node, format!("unix://{}", socket.display()), Vec::new(), resolvers, place);
+        let engine = Engine::new(
+            cluster,
+            node,
+            format!("unix://{}", socket.display()),
+            Vec::new(),
+            resolvers,
+            place,
+            Default::default(),
+        );
         end_containers(&engine, Ipv4Addr::LOCALHOST.into()).await;
         assert!(timeout(RETRY, docker.accept()).await.is_err(), "the engine is not even asked");
     }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::exec::Exec;
 use super::link::{Link, try_lock};
 use super::place::Found;
-use super::{Order, cgroup, signal};
+use super::{Order, cgroup, ports, signal};
 use crate::keep::proto::{Ask, Say};
 use crate::keep::reap::{end_orphans, signal_group};
 use crate::keep::record::{self, EXIT, Ended, KeepSpec, SPEC, STARTED, Started};
@@ -255,12 +255,15 @@ impl Runner {
                 DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::Other(text) }
             }
             (None, Some((last, exit))) if last == attempt => DriverEvent::Exited { alloc, attempt, exit },
-            (None, _) => match self.launch(spec).await {
+            (None, _) => match self.launch(spec.clone()).await {
                 Ok(live) => {
                     self.live = Some(live);
                     DriverEvent::Started { alloc, attempt, instance: None }
                 }
-                Err(failure) => DriverEvent::StartFailed { alloc, attempt, failure },
+                Err(failure) => {
+                    let failure = ports::name_holder(&self.exec.engine, &spec, failure).await;
+                    DriverEvent::StartFailed { alloc, attempt, failure }
+                }
             },
         };
         self.exec.tell(event).await;

@@ -33,6 +33,7 @@ async fn start(dir: &Path, engine: String) -> (Drivers, mpsc::Receiver<DriverEve
         gpus: Vec::new(),
         resolvers: Arc::new(Resolvers::new("dunlin.internal")),
         bind: Ipv4Addr::LOCALHOST.into(),
+        publish_on: Default::default(),
     };
     (Drivers::start_with_engine(config, engine, sender).await.unwrap(), events)
 }
@@ -257,6 +258,7 @@ async fn no_job_starts_while_the_engine_does_not_say_which_run_of_it_this_is() {
         ports: Vec::new(),
         address: Ipv4Addr::LOCALHOST.into(),
         second_address: None,
+        host_ips: Default::default(),
         limits: Resources::default(),
         pids_limit: 0,
         devices: Vec::new(),

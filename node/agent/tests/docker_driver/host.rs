@@ -82,6 +82,7 @@ impl Host {
             gpus: Vec::new(),
             resolvers: Arc::clone(&resolvers),
             bind: Ipv4Addr::LOCALHOST.into(),
+            publish_on: Default::default(),
         };
         let drivers = Drivers::start_with_engine(config, engine.clone(), sender).await.unwrap();
         let seen = drivers.kinds().contains(&DriverKind::Docker) && drivers.bridge().is_some();
@@ -135,6 +136,7 @@ impl Host {
             alloc: self.alloc(),
             attempt,
             second_address: None,
+            host_ips: Default::default(),
             labels: BTreeMap::new(),
             replica: ReplicaKey {
                 service: ServiceKey { stack: StackName::new("t").unwrap(), service: ServiceName::new("web").unwrap() },

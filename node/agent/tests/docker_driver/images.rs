@@ -93,7 +93,7 @@ async fn a_missing_image_is_pulled() {
 
 /// How far an image is that is needed later.
 async fn fetch(host: &mut Host, name: &str) -> FetchOutcome {
-    host.drivers.command(DriverCommand::Fetch { alloc: host.alloc(), image: name.to_owned() });
+    host.drivers.command(DriverCommand::Fetch { alloc: host.alloc(), image: name.to_owned(), may_pull: true });
     match host.event().await {
         DriverEvent::Fetched { alloc, image, outcome } if (alloc, image.as_str()) == (host.alloc(), name) => outcome,
         other => panic!("not about this image: {other:?}"),

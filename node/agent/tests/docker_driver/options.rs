@@ -97,7 +97,7 @@ async fn a_container_can_have_its_host_s_network() {
 
     web.alloc = AllocId(host.alloc().0 ^ 1);
     host.start(web);
-    assert_eq!(host.failure().await, StartFailure::PortTaken(port));
+    assert!(matches!(host.failure().await, StartFailure::PortTaken(taken, _) if taken == port));
     host.forget();
     assert_eq!(host.exit(1).await, Exit::Code(137));
     host.no_containers().await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, Trial};
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{AllocId, Probe, Resources};
+use dunlin_gossip::model::{AllocId, PortHolder, Probe, Resources};
 use dunlin_test_host::engine::docker;
 
 use crate::host::{Host, PATIENCE, collect, free_port, get, http, image};
@@ -136,7 +136,8 @@ async fn ports_are_published_at_the_service_address() {
 
     (web.alloc, web.attempt) = (AllocId(host.alloc().0 ^ 1), 1);
     host.start(web.clone());
-    assert_eq!(host.failure().await, StartFailure::PortTaken(outer));
+    let previous = PortHolder::PreviousContainer(format!("dunlin-{}-1", host.alloc()));
+    assert_eq!(host.failure().await, StartFailure::PortTaken(outer, Some(previous)));
     // The same number at another address of this host is nobody's.
     web.address = "127.9.8.7".parse().unwrap();
     let alloc = web.alloc;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use dunlin_agent::driver::PublishOn;
 use dunlin_agent::resolvers::WorkloadDns;
 use dunlin_agent::settings::{PORT, Settings};
 use dunlin_agent::setup::SetupError;
@@ -38,6 +39,7 @@ struct ConfigFile {
     bind: Option<SocketAddr>,
     advertise: Option<SocketAddr>,
     second_address: Option<IpAddr>,
+    publish_on: Option<String>,
     dns: Vec<SocketAddr>,
     dns_allow: Vec<String>,
     dns_rate: Option<u32>,
@@ -114,6 +116,10 @@ fn workload_dns(text: Option<&String>) -> Result<WorkloadDns, Failure> {
     }
 }
 
+fn publish_on(text: Option<&str>) -> Result<PublishOn, Failure> {
+    text.map_or(Ok(PublishOn::Auto), str::parse).map_err(|wrong| Failure::usage(wrong, "dunlin agent --publish-on all"))
+}
+
 /// The zone of names unless `--domain` says otherwise.
 pub(super) const DEFAULT_DOMAIN: &str = "dunlin.internal";
 
@@ -177,6 +183,7 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
             }),
         },
         gpus,
+        publish_on: publish_on(args.publish_on.as_deref().or(file.publish_on.as_deref()))?,
         rebalance: rebalance(args.rebalance.or(file.rebalance))?,
         ports: ports(args.ports.as_deref().or(file.ports.as_deref()))?,
         certificate_lifetime: lifetime(args.certificate_lifetime.as_deref().or(file.certificate_lifetime.as_deref()))?,

@@ -23,7 +23,7 @@ pub(super) fn plan(client: &Client, args: &Plan) -> Done {
         eprintln!("warning: {warning}");
     }
     let paths = local_paths::read(&project)?;
-    let body = PlanBody { stack, paths, services: project.services, policies: project.policies };
+    let body = PlanBody { stack, paths, services: project.services, policies: project.policies, pulls: project.pulls };
     let answer: Value = client.post(&after("plan", args.listing.at_least), &body, WITHIN)?;
     if args.listing.json {
         render::json(&answer)?;

@@ -23,6 +23,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
         services: project.services,
         waves: project.waves.filter(|_| !args.activate),
         policies: project.policies,
+        pulls: project.pulls,
         ack: write::ack(&args.durability)?,
         timeout_ms: write::timeout_ms(&args.durability),
     };

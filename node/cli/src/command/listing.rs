@@ -166,7 +166,7 @@ pub(super) fn ps(client: &Client, args: &Ps) -> Done {
             text(row, "restarts"),
             reserves(row),
             text(row, "endpoint"),
-            text(row, "detail"),
+            detail(row),
         ]);
     }
     table.print(&match &args.what {
@@ -174,6 +174,14 @@ pub(super) fn ps(client: &Client, args: &Ps) -> Done {
         None => "nothing runs; deploy something with: dunlin deploy -f compose.yaml".to_owned(),
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The detail of an allocation. Where it has none, the public addresses on which its ports stay closed.
+fn detail(row: &Value) -> String {
+    match row["closed_addresses"].get(0).and_then(Value::as_str) {
+        Some(address) if row["detail"] == "" => format!("closed on public address {address}"),
+        Some(_) | None => text(row, "detail"),
+    }
 }
 
 /// What counts against the node; with a mark where it was learnt.

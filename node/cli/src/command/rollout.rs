@@ -174,10 +174,19 @@ fn history(client: &Client, args: &History) -> Done {
     let mut table = Table::new(&["REVISION", "STATE", "AGE", "RUNS"]);
     for revision in list(revisions) {
         let (id, state) = (text(revision, "revision"), text(revision, "state"));
-        table.row(vec![id, state, age(number(revision, "at_ms")), text(revision, "workload")]);
+        table.row(vec![id, state, age(number(revision, "at_ms")), runs(revision)]);
     }
     table.print("no revisions")?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// What a revision runs, with the first digits of the digest where a tag was pinned to one.
+fn runs(revision: &Value) -> String {
+    let workload = text(revision, "workload");
+    match revision["digest"].as_str().filter(|digest| !workload.ends_with(digest)) {
+        Some(digest) => format!("{workload}@{digest:.19}"),
+        None => workload,
+    }
 }
 
 #[cfg(test)]

@@ -173,6 +173,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         paths: BTreeMap::new(),
         stack: "shop".to_owned(),
         services: project.services,
+        pulls: project.pulls,
         policies: project.policies,
         waves: None,
         ack: dunlin_core::face::Ack::Default,

@@ -30,7 +30,7 @@ fn decimal(text: &str, scale: u128) -> Option<u128> {
     whole.checked_mul(scale)?.checked_add(scale.checked_mul(parts)? / divisor)
 }
 
-fn parse_duration(text: &str) -> Option<u128> {
+pub(super) fn parse_duration(text: &str) -> Option<u128> {
     if text == "0" {
         return Some(0);
     }

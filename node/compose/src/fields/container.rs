@@ -81,7 +81,9 @@ const KEYS: &[(&str, Reader)] = &[
     ("annotations", |v, log| texts(v, log).map(ContainerOption::Annotations)),
     ("logging", |v, log| logging(v, log).map(ContainerOption::Logging)),
     ("network_mode", peers::network_mode),
-    ("pull_policy", pull_policy),
+    ("pull_policy", super::pulls::never_pull),
+    // `pulls::pull_policies` reads it.
+    ("pull_refresh_after", |_, _| None),
     // Whoever deploys does not wait for the output of any.
     ("attach", |v, log| v.boolean(log).and(None)),
     ("dns", |v, log| dns::servers(v, log).map(ContainerOption::DnsServers)),
@@ -341,16 +343,6 @@ fn logging(value: &Value<'_>, log: &mut Log<'_>) -> Option<Logging> {
     let options = fields.get("options").and_then(|v| texts(v, log)).unwrap_or_default();
     let found = Logging { driver: driver.map(ToString::to_string), options };
     (found != Logging::default()).then_some(found)
-}
-
-/// Refuses what would be another choice than that which is made anyway.
-fn pull_policy(value: &Value<'_>, log: &mut Log<'_>) -> Option<ContainerOption> {
-    let remedy = "remove it: an image that a node lacks is pulled; give each version a tag of its own";
-    let text = value.text(log, remedy)?;
-    if !matches!(text, "missing" | "if_not_present") {
-        value.error(log, format!("{} is not supported yet", quoted(text)), remedy);
-    }
-    None
 }
 
 fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {

@@ -31,6 +31,15 @@ pub(crate) struct Places {
     pub(crate) per_node: Option<Place>,
 }
 
+impl Places {
+    /// Keeps the place of each constraint, and returns the constraints.
+    pub(super) fn note_constraints(&mut self, placed: impl Iterator<Item = (Constraint, Place)>) -> Vec<Constraint> {
+        let constraints;
+        (constraints, self.constraints) = placed.unzip();
+        constraints
+    }
+}
+
 /// Reads what `gpus`, `deploy` and `x-dunlin` say; constraints of `x-dunlin` are returned beside.
 pub(super) fn placing(
     service: &Fields<'_>,

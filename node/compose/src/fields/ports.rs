@@ -4,13 +4,14 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
 
-use dunlin_gossip::model::{PortSpec, Protocol};
+use dunlin_gossip::model::{Constraint, HostIps, PortSpec, Protocol};
 
 use crate::problem::{Log, Mark};
 use crate::schema::{self, Fields};
 use crate::tree::Kind;
-use crate::value::{Value, quoted};
+use crate::value::{Place, Value, quoted};
 
 const FORMS: &str = "write \"TARGET\", \"PUBLISHED:TARGET\", \"FIRST-LAST:TARGET\" or \"PUBLISHED:TARGET/udp\"";
 /// Ports that one line can stand for.
@@ -31,6 +32,8 @@ pub(crate) struct Port {
     pub(crate) range: Option<Span>,
     /// Open to its own host only.
     pub(crate) is_local: bool,
+    /// Its `host_ip`: one for each line that publishes it; empty if it names none.
+    pub(crate) host_ips: Vec<IpAddr>,
     /// It speaks HTTPS, and its name does not say so.
     pub(crate) is_https: bool,
     pub(crate) mark: Mark,
@@ -62,7 +65,7 @@ struct Draft {
     target: Option<u16>,
     published: Option<u16>,
     range: Option<Span>,
-    is_local: bool,
+    host_ips: Vec<IpAddr>,
     protocol: Protocol,
     mark: Mark,
     path: String,
@@ -75,18 +78,18 @@ struct Item {
     speaks: Option<String>,
     target: Option<Span>,
     published: Option<Span>,
-    is_local: bool,
+    host_ip: Option<IpAddr>,
     protocol: Protocol,
 }
 
 impl Item {
     /// The ports that an item stands for: each of a range, or one that its node takes from a range.
     fn drafts(self, value: &Value<'_>, log: &mut Log<'_>) -> Vec<Draft> {
-        let Self { name, speaks, target, published, is_local, protocol } = self;
+        let Self { name, speaks, target, published, host_ip, protocol } = self;
         let draft = |target, published, range| {
             let (mark, path) = (value.mark(), value.path.clone());
             let (name, speaks) = (name.clone(), speaks.clone());
-            Draft { name, speaks, target, published, range, is_local, protocol, mark, path }
+            Draft { name, speaks, target, published, range, host_ips: Vec::from_iter(host_ip), protocol, mark, path }
         };
         let inner = target.map_or(1, Span::len);
         let (single, outer) = (published.and_then(Span::single), published.map_or(inner, Span::len));
@@ -135,6 +138,7 @@ pub(crate) fn ports(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> V
     if context.has_host_network {
         drafts.retain_mut(|draft| is_where_it_listens(draft, log));
     }
+    let drafts = join_addresses(drafts);
     twice(&drafts, log);
     named(drafts, context, log)
 }
@@ -169,14 +173,14 @@ pub(super) fn span(text: &str, what: &str, value: &Value<'_>, log: &mut Log<'_>)
     found.map(|(first, last)| Span { first, last })
 }
 
-/// True if an address of the host means this host only, false if it means all; none if it can be neither everywhere.
-fn host_ip(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<bool> {
-    match text.trim_start_matches('[').trim_end_matches(']') {
-        "" | "0.0.0.0" | "::" => Some(false),
-        "127.0.0.1" => Some(true),
-        other => {
-            let what = format!("an address of one host ({other}) cannot be chosen: a replica may run on any node");
-            value.error(log, what, "leave it out, or write 127.0.0.1 for a port that is open to its own host only");
+/// The address before a port; the inner none if it is left empty.
+fn host_ip(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<Option<IpAddr>> {
+    let bare = text.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(text);
+    match bare.parse::<IpAddr>() {
+        Ok(address) => Some(Some(address.to_canonical())),
+        Err(_) if bare.is_empty() => Some(None),
+        Err(_) => {
+            value.error(log, format!("{} is no IP address", quoted(text)), "write an address of the host, or none");
             None
         }
     }
@@ -185,6 +189,25 @@ fn host_ip(text: &str, value: &Value<'_>, log: &mut Log<'_>) -> Option<bool> {
 /// True for a published port that Docker chooses itself: `0:80`, or `${UNSET}:80`.
 fn is_left_to_node(published: &str) -> bool {
     matches!(published, "" | "0")
+}
+
+/// Makes one port of lines that differ in their address alone, such as `127.0.0.1:80:80` and `[::1]:80:80`.
+fn join_addresses(drafts: Vec<Draft>) -> Vec<Draft> {
+    let mut joined: Vec<Draft> = Vec::new();
+    let mut places = BTreeMap::new();
+    for draft in drafts {
+        if let ([address], Some(published)) = (draft.host_ips.as_slice(), draft.published) {
+            let key = (published, draft.target, draft.protocol, draft.name.clone());
+            let first = joined.len();
+            let first = joined.get_mut(*places.entry(key).or_insert(first));
+            if let Some(first) = first.filter(|first| !first.host_ips.contains(address)) {
+                first.host_ips.push(*address);
+                continue;
+            }
+        }
+        joined.push(draft);
+    }
+    joined
 }
 
 fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
@@ -199,7 +222,7 @@ fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
         Some((ip, published)) => (ip, Some(published)),
         None => ("", published),
     };
-    let is_local = host_ip(ip, value, log);
+    let host_ip = host_ip(ip, value, log);
     let target = span(target, "port", value, log);
     let published = published.filter(|p| !is_left_to_node(p)).map(|p| span(p, "published port", value, log));
     let published = published.map_or(Some(None), |p| p.map(Some));
@@ -208,7 +231,7 @@ fn short(value: &Value<'_>, log: &mut Log<'_>) -> Option<Item> {
         speaks: None,
         target: Some(target?),
         published: published?,
-        is_local: is_local?,
+        host_ip: host_ip?,
         protocol: protocol?,
     })
 }
@@ -228,16 +251,16 @@ fn long(value: &Value<'_>, context: Context, log: &mut Log<'_>) -> Option<Item> 
     };
     let target = port("target", "port", log);
     let published = port("published", "published port", log);
-    let mut item = Item { name: None, speaks: None, target, published, is_local: false, protocol: Protocol::Tcp };
+    let mut item = Item { name: None, speaks: None, target, published, host_ip: None, protocol: Protocol::Tcp };
     if let (Some(field), Some(Span { .. })) = (fields.get("target"), item.target.filter(|span| span.single().is_none()))
     {
         field.error(log, "a range of targets", "list each port on its own line, or use the short form");
         broken = true;
     }
     if let Some(field) = fields.get("host_ip") {
-        let found = field.text(log, "write 127.0.0.1, or leave it out").and_then(|text| host_ip(text, field, log));
+        let found = field.text(log, "write an address, or leave it out").and_then(|text| host_ip(text, field, log));
         broken |= found.is_none();
-        item.is_local = found.unwrap_or(false);
+        item.host_ip = found.flatten();
     }
     if let Some(field) = fields.get("protocol") {
         let found = field.text(log, "write tcp or udp").and_then(|text| protocol(text, field, log));
@@ -392,7 +415,7 @@ fn default_name(draft: &Draft, single: bool, context: Context, taken: &Taken) ->
 
 /// A process of the host has no port of its own behind the published one: the two must be the same.
 fn finish(draft: Draft, name: String, context: Context, log: &mut Log<'_>) -> Option<Port> {
-    let Draft { speaks, target: written, published, range, is_local, protocol, mark, path, .. } = draft;
+    let Draft { speaks, target: written, published, range, mut host_ips, protocol, mark, path, .. } = draft;
     let fault = match (context.is_exec, written, published) {
         (false, ..) => None,
         (true, Some(target), _) if range.is_some() => Some((
@@ -411,7 +434,14 @@ fn finish(draft: Draft, name: String, context: Context, log: &mut Log<'_>) -> Op
     }
     let target = if context.is_exec { published } else { written };
     let is_https = speaks.as_deref() == Some(HTTPS) && !name.eq_ignore_ascii_case(HTTPS);
-    Some(Port { spec: PortSpec { name, target, published, protocol }, written, range, is_local, is_https, mark, path })
+    let is_local = !host_ips.is_empty() && host_ips.iter().all(IpAddr::is_loopback);
+    // `is_local` says all about 127.0.0.1, and nobody can tell a program on the host's network to listen everywhere.
+    let binds_itself = context.is_exec || context.has_host_network;
+    if host_ips == [IpAddr::V4(Ipv4Addr::LOCALHOST)] || (binds_itself && host_ips.iter().any(IpAddr::is_unspecified)) {
+        host_ips.clear();
+    }
+    let spec = PortSpec { name, target, published, protocol };
+    Some(Port { spec, written, range, is_local, host_ips, is_https, mark, path })
 }
 
 /// `x-dunlin.ports`: from where the nodes choose all numbers that the file leaves to them.
@@ -426,4 +456,21 @@ pub(super) fn service_range(value: &Value<'_>, ports: &mut [Port], log: &mut Log
     if !is_used {
         value.error(log, "the service leaves no port to the node", "remove it, or list a port without a published one");
     }
+}
+
+/// The addresses that the ports of a service name.
+pub(super) fn host_ips(ports: &[Port]) -> HostIps {
+    let named = ports.iter().filter(|port| !port.host_ips.is_empty());
+    HostIps { by_port: named.map(|port| (port.spec.name.clone(), port.host_ips.clone())).collect() }
+}
+
+/// A service runs only on a host that has every specific address that its ports name.
+pub(super) fn address_constraints(ports: &[Port]) -> Vec<(Constraint, Place)> {
+    let mut places = BTreeMap::new();
+    for port in ports {
+        for address in port.host_ips.iter().filter(|ip| !ip.is_loopback() && !ip.is_unspecified()) {
+            places.entry(*address).or_insert_with(|| Place { mark: port.mark, path: port.path.clone() });
+        }
+    }
+    places.into_iter().map(|(address, place)| (Constraint::on_address(address), place)).collect()
 }

@@ -13,7 +13,7 @@ use dunlin_gossip::wire::codec;
 
 use super::depends::Order;
 use super::placing::Places;
-use super::ports::{Context, Port, Span, expose, ports, service_range};
+use super::ports::{Context, Port, Span, address_constraints, expose, host_ips, ports, service_range};
 use super::volumes::{self, Declared};
 use super::{deploy, environment, health, job, labels, limits, naming, placing, rollout, schedule, workload};
 use crate::interpolate::Variables;
@@ -86,8 +86,8 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     deploy.demand.standing = core::mem::take(&mut placing.tolerance.demand.standing);
     deploy.demand.standing.besides.labels = Tail(labels);
     placing.tolerance.demand = Tail(deploy.demand);
-    let constraints;
-    (constraints, places.constraints) = deploy.constraints.into_iter().chain(more).chain(on_data).unzip();
+    let constraints = deploy.constraints.into_iter().chain(more).chain(on_data).chain(address_constraints(&ports));
+    let (constraints, starting) = (places.note_constraints(constraints), order.starting(member.name));
     let rollout = rollout::rollout(deploy_fields.as_ref(), dunlin_fields.as_ref(), deploy.mode, log);
     let stop = workload::stop(&fields, context.is_exec, log);
     let spec = ServiceSpec {
@@ -103,7 +103,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         priority: dunlin.priority,
         prefer: dunlin.prefer,
         placing: Tail(placing),
-        later: Behind(Later { naming: dunlin.naming, starting: order.starting(member.name), ..Later::default() }),
+        later: Behind(Later { naming: dunlin.naming, starting, host_ips: Behind(host_ips(&ports)) }),
     };
     if !is_short(&spec, member, log) {
         return None;

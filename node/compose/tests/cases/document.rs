@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn every_refused_key_is_refused_by_name_and_place() {
-    let service = "models provider pull_refresh_after";
+    let service = "models provider";
     for key in service.split_whitespace() {
         let text = wrap(&format!("image: i\n{key}: [a]"));
         let problems = read(&text).expect_err(key);

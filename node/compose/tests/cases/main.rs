@@ -16,6 +16,7 @@ mod peers;
 mod placing;
 mod ports;
 mod projects;
+mod pulls;
 mod rollouts;
 mod running;
 mod volumes;

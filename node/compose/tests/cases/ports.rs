@@ -32,8 +32,7 @@ fn ranges_of_ports_and_ports_of_one_host() {
         ("ports: ['80-82:80-81']", &["4:13: services.s.ports[0]: 2 ports cannot be published as 3"]),
         ("ports: [1-1000]", &["4:13: services.s.ports[0]: 1000 ports on one line"]),
         ("ports: ['9-8:80']", &["4:13: services.s.ports[0]: \"9-8\" is no published port"]),
-        ("ports: ['[::1]:80:80']", &["4:13: services.s.ports[0]: an address of one host (::1) cannot"]),
-        ("ports: ['10.0.0.1:80:80']", &["4:13: services.s.ports[0]: an address of one host (10.0.0.1) cannot"]),
+        ("ports: ['localhost:80:80']", &["4:13: services.s.ports[0]: \"localhost\" is no IP address"]),
         ("ports: ['80:80']\nx-dunlin: {ports: 5-9}", &["5:23: services.s.x-dunlin.ports: the service leaves no port"]),
         ("ports: ['80']\nx-dunlin: {ports: some}", &["5:23: services.s.x-dunlin.ports: \"some\" is no range"]),
         (
@@ -114,7 +113,7 @@ fn ports() {
             &["4:35: services.s.ports[1]: the port name 'A' is given"],
         ),
         ("ports:\n  - published: 80", &["5:9: services.s.ports[0]: a port without 'target'"]),
-        ("ports:\n  - target: 80\n    host_ip: ::1", &["6:18: services.s.ports[0].host_ip: an address of one host"]),
+        ("ports:\n  - target: 80\n    host_ip: eth0", &["6:18: services.s.ports[0].host_ip: \"eth0\" is no IP"]),
         ("ports:\n  - target: 80\n    mode: vip", &["6:15: services.s.ports[0].mode: \"vip\" is no mode"]),
         ("ports:\n  - target: 80\n    tagret: 80", &["6:9: services.s.ports[0].tagret: a port has no key 'tagret'"]),
     ]);
@@ -177,4 +176,31 @@ fn ports_of_processes() {
     assert_eq!(port("{name: api, published: 99}"), ("api".into(), Some(99), Some(99)));
     check_text(&wrap("command: x\nports: ['8080:80']"), &["4:13: services.s.ports[0]: a process of the host listens"]);
     check_text(&wrap("command: x\nports: [{published: 1}]"), &["4:13: services.s.ports[0]: a port without 'target'"]);
+}
+
+#[test]
+fn host_ip_names_the_addresses_of_a_port_and_binds_the_service_to_their_host() {
+    let of = |ports: &str| {
+        let spec = image(&format!("ports: [{ports}]")).spec;
+        assert_eq!(spec.ports.len(), 1, "{ports}");
+        let addresses: Vec<String> = spec.host_ips().of("http").iter().map(ToString::to_string).collect();
+        let constraints: Vec<String> = spec.constraints.iter().map(ToString::to_string).collect();
+        (addresses.join(" "), spec.demand().is_local(0), constraints.join(" "))
+    };
+    for (ports, addresses, is_local, constraints) in [
+        ("'80:80'", "", false, ""),
+        ("'127.0.0.1:80:80'", "", true, ""),
+        ("'127.0.0.1:80:80', '[::1]:80:80'", "127.0.0.1 ::1", true, ""),
+        ("'0.0.0.0:80:80', '[::]:80:80'", "0.0.0.0 ::", false, ""),
+        ("{target: 80, published: 80, host_ip: 10.0.0.1}", "10.0.0.1", false, "node.address==10.0.0.1"),
+        (
+            "'10.0.0.1:80:80', '10.0.0.2:80:80'",
+            "10.0.0.1 10.0.0.2",
+            false,
+            "node.address==10.0.0.1 node.address==10.0.0.2",
+        ),
+    ] {
+        assert_eq!(of(ports), (addresses.into(), is_local, constraints.into()), "{ports}");
+    }
+    assert_eq!(process("ports: ['0.0.0.0:80:80']"), process("ports: ['80:80']"), "a process binds by itself");
 }

@@ -56,9 +56,7 @@ impl Node {
             return;
         }
         self.owned.tokens += 1;
-        let endpoint = own.record.endpoint.as_ref();
-        let address = endpoint.map_or(self.config.header.service_address, |e| e.instance.unwrap_or(e.node));
-        let ports = own.record.ports.clone();
+        let (ports, address) = own.probe_target(&check.probe, &self.config.header);
         let (probe, timeout) = (check.probe.clone(), check.timeout);
         let trial = Box::new(Trial { probe, ports, address, timeout });
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));

@@ -16,7 +16,7 @@ use dunlin_gossip::wire::RecordId;
 use super::env::{device_numbers, environment};
 use super::restart::Verdict;
 use super::state::{Cue, Next, next};
-use super::{Claimed, Health, LAZY, Own, choose_ports};
+use super::{AddressState, Claimed, Health, LAZY, Own};
 use crate::engine::Node;
 use crate::face::{
     DriverCommand, DriverEvent, EventKind, Exit, Output, Outputs, ProbeOutcome, StartFailure, StartSpec,
@@ -27,8 +27,6 @@ use crate::view::{held, offered};
 pub(super) const RESEND: Duration = Duration::from_secs(30);
 /// A start that is not answered after so many repetitions has failed.
 pub(super) const MAX_RESENDS: u32 = 10;
-/// How often another dynamic port is tried.
-const MAX_PORT_TRIES: usize = 16;
 /// Longest text that a record carries for people.
 const MAX_DETAIL: usize = 200;
 
@@ -49,6 +47,7 @@ impl Node {
                 let header = NodeHeader { drivers, ..self.config.header.clone() };
                 self.on_host(header, now);
             }
+            DriverEvent::Addresses(report) => self.on_addresses(&report, now, out),
         }
     }
 
@@ -97,43 +96,13 @@ impl Node {
         if attempt != own.attempt || own.record.phase != Phase::Starting {
             return;
         }
-        let reason = match failure {
-            StartFailure::PortTaken(port) => {
-                let fixed = own.spec().is_none_or(|s| s.ports.iter().any(|p| p.published == Some(port)));
-                own.avoid.insert(port);
-                let tries_left = own.avoid.len() <= MAX_PORT_TRIES;
-                if !fixed && tries_left && self.other_ports(id, now) {
-                    return;
-                }
-                RefusalReason::PortTaken(port)
-            }
-            StartFailure::NoDriver => RefusalReason::NoDriver,
-            StartFailure::Other(text) => RefusalReason::StartFailed(shorten(&text)),
-        };
-        self.refuse(id, reason, now, wall);
-        self.over(id, now, out);
-    }
-
-    /// Tries again with other dynamic ports.
-    fn other_ports(&mut self, id: AllocId, now: Instant) -> bool {
-        let Some(own) = self.owned.map.get(&id) else { return false };
-        let Some(spec) = own.spec() else { return false };
-        let others = self.owned.map.iter().filter(|(other, _)| **other != id);
-        let held = others.flat_map(|(_, o)| o.record.ports.iter().map(|p| (p.protocol, p.outer))).collect();
-        let range = &self.config.port_range;
-        let Ok(ports) =
-            choose_ports((&spec.ports, spec.demand()), &own.record.replica, self.me, range, &held, &own.avoid)
-        else {
-            return false;
-        };
-        let Some(own) = self.owned.map.get_mut(&id) else { return false };
-        if !own.step(Cue::Again) {
-            return false;
+        match failure {
+            StartFailure::PortTaken(port, _) if self.try_other_ports(id, port, now) => return,
+            StartFailure::PortTaken(port, holder) => self.refuse_port(id, port, holder, now, wall),
+            StartFailure::NoDriver => self.refuse(id, RefusalReason::NoDriver, now, wall),
+            StartFailure::Other(text) => self.refuse(id, RefusalReason::StartFailed(shorten(&text)), now, wall),
         }
-        own.record.ports = ports;
-        (own.start_at, own.resend) = (now, None);
-        self.touched(id, now, true);
-        true
+        self.over(id, now, out);
     }
 
     /// A run has ended: it is over, or it is started again, or given up.
@@ -157,6 +126,9 @@ impl Node {
         }
         if attempt != own.attempt || !own.may_run() || planted(Bug::ExitIgnored) {
             return;
+        }
+        if own.address == AddressState::Restarting {
+            return self.start_rebound(id, now, out);
         }
         // What was told to end was not done, however orderly it went: it counts as ended by SIGTERM.
         let exit = if own.killing && exit.is_success() { Exit::Signal(15) } else { exit };
@@ -323,6 +295,7 @@ impl Node {
             labels: spec.labels().clone(),
             environment: environment(id, &own.record, spec, &self.config.header),
             ports: own.record.ports.clone(),
+            host_ips: spec.host_ips().clone(),
             address: self.config.header.service_address,
             second_address: *self.config.header.supply.presence.second_address,
             limits: spec.limits,
@@ -421,20 +394,22 @@ impl Own {
 
     pub(super) fn ready(&mut self, now: Instant) {
         self.ready_at.get_or_insert(now);
-        self.record.ready = true;
+        self.record.ready = self.address == AddressState::Usable;
         self.record.ready_once = true;
-        // How the run before ended.
-        self.record.detail.clear();
+        if self.record.ready {
+            // How the run before ended.
+            self.record.detail.clear();
+        }
         self.well = true;
         self.listening.iter_mut().for_each(|listening| listening.hasten(now));
     }
 
     /// What a run leaves behind when it ends.
-    fn run_over(&mut self, detail: String) {
+    pub(super) fn run_over(&mut self, detail: String) {
         self.record.ready = false;
         self.record.detail = detail;
         (self.health, self.unhealthy_since, self.resend) = (None, None, None);
-        (self.killing, self.well) = (false, false);
+        (self.killing, self.well, self.address) = (false, false, AddressState::Usable);
     }
 }
 

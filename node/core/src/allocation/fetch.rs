@@ -9,7 +9,9 @@ use alloc::string::{String, ToString};
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, DriverKind, Phase, RefusalReason, ReplicaKey, RevisionId, Workload};
+use dunlin_gossip::model::{
+    AllocId, Allocation, DriverKind, Image, Phase, RefusalReason, ReplicaKey, RevisionId, Workload,
+};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::drive::{MAX_RESENDS, RESEND, shorten};
@@ -61,7 +63,7 @@ impl Node {
         }
         match &force.service.spec.workload {
             // What was never ready is missed by nobody.
-            Workload::Docker(image) if was_ready && !is_begun => self.has_image(id, &image.image, force, now, out),
+            Workload::Docker(image) if was_ready && !is_begun => self.has_image(id, image, force, now, out),
             Workload::Docker(_) if was_ready => self.runs_elsewhere(&replica, force),
             Workload::Docker(_) | Workload::Exec(_) => true,
         }
@@ -79,7 +81,7 @@ impl Node {
     }
 
     /// True if the image of a new revision is here, or is not to come here. Else it is asked for.
-    fn has_image(&mut self, id: AllocId, image: &str, force: &InForce, now: Instant, out: &mut Outputs) -> bool {
+    fn has_image(&mut self, id: AllocId, image: &Image, force: &InForce, now: Instant, out: &mut Outputs) -> bool {
         let Some(own) = self.owned.map.get(&id) else { return true };
         let replica = &own.record.replica;
         // The engine of a container that runs is away for a moment at most.
@@ -95,11 +97,12 @@ impl Node {
             return fetch.is_here;
         }
         let asked = known.map_or(0, |fetch| fetch.asked) + 1;
-        let fetch = Fetch { of, image: image.to_string(), is_here: false, asked, until: Some(now + RESEND) };
+        let (image, may_pull) = (image.image.clone(), image.may_pull());
+        let fetch = Fetch { of, image: image.clone(), is_here: false, asked, until: Some(now + RESEND) };
         if let Some(own) = self.owned.map.get_mut(&id) {
             own.fetch = Some(Box::new(fetch));
         }
-        out.push(Output::Driver(DriverCommand::Fetch { alloc: id, image: image.to_string() }));
+        out.push(Output::Driver(DriverCommand::Fetch { alloc: id, image, may_pull }));
         false
     }
 
@@ -118,7 +121,7 @@ impl Node {
                 return;
             }
             FetchOutcome::Failed(StartFailure::NoDriver) => RefusalReason::NoDriver,
-            FetchOutcome::Failed(StartFailure::PortTaken(port)) => RefusalReason::PortTaken(port),
+            FetchOutcome::Failed(StartFailure::PortTaken(port, _)) => RefusalReason::PortTaken(port),
             FetchOutcome::Failed(StartFailure::Other(text)) => RefusalReason::StartFailed(shorten(&text)),
         };
         self.lacks_image(id, reason, now, wall);
@@ -148,7 +151,7 @@ impl Node {
             return;
         }
         let why = fault(&reason);
-        let rest = self.refuse_revision(replica.clone(), revision, reason, now, wall);
+        let rest = self.refuse_revision(replica.clone(), revision, (reason, None), now, wall);
         if let Some(fetch) = self.owned.map.get_mut(&id).and_then(|own| own.fetch.as_mut()) {
             fetch.until = Some(now + rest);
         }

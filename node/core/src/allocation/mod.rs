@@ -3,6 +3,7 @@
 //! An [`Own`] is the one authority on an allocation of this node; the world's view of it and its record follow. `drive` turns
 //! driver events and timers into steps of the table in `state`.
 
+mod address;
 mod checks;
 pub(crate) mod drive;
 mod env;
@@ -39,6 +40,7 @@ use crate::place::{self, Room};
 use crate::share::Relieves;
 use crate::view::held;
 
+use address::AddressState;
 pub(crate) use fetch::Fetch;
 pub(crate) use learn::Learning;
 use peers::Joined;
@@ -91,8 +93,10 @@ pub(crate) struct Own {
     pub(crate) health: Option<Health>,
     /// At which of its node's addresses it listens, where that has to be found out.
     pub(crate) listening: Option<Box<Listening>>,
+    /// Whether other nodes reach this run at its node's address.
+    address: AddressState,
     pub(crate) unhealthy_since: Option<Instant>,
-    /// Being stopped only to be started again, as it was unhealthy for long.
+    /// Being stopped only to be started again, as it was unhealthy for long or listens at the wrong addresses.
     pub(crate) killing: bool,
     /// When to repeat an unanswered command.
     pub(crate) resend: Option<Instant>,
@@ -135,6 +139,7 @@ impl Own {
             restarts: Restarts::default(),
             health: None,
             listening: None,
+            address: AddressState::Usable,
             unhealthy_since: None,
             killing: false,
             resend: None,
@@ -158,7 +163,7 @@ impl Own {
             self.health = Some(Health::begin(now, self.record.ready));
         } else if self.service.is_some() {
             self.ready_at.get_or_insert(now);
-            self.record.ready = true;
+            self.record.ready = self.address == AddressState::Usable;
             self.record.ready_once = true;
         }
     }

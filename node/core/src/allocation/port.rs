@@ -9,9 +9,17 @@ use core::ops::RangeInclusive;
 
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Demand, PortSpec, Protocol, PublishedPort, RefusalReason, ReplicaKey};
+use dunlin_gossip::model::{
+    AllocId, Demand, PortSpec, Protocol, PublishedPort, RefusalReason, ReplicaKey, ServiceSpec,
+};
+use dunlin_gossip::time::Instant;
 
+use super::state::Cue;
+use crate::engine::Node;
 use crate::place::rank;
+
+/// How often another dynamic port is tried.
+const MAX_PORT_TRIES: usize = 16;
 
 /// The ports of an allocation. `held` are those of the node's other allocations; `avoid` were found taken by strangers.
 ///
@@ -53,6 +61,32 @@ fn dynamic(range: &RangeInclusive<u16>, begin: u64, free: impl Fn(u16) -> bool) 
     let numbers = (0..span).map(|step| (begin % span + step) % span);
     let mut numbers = numbers.map(|offset| range.start().saturating_add(u16::try_from(offset).unwrap_or(0)));
     numbers.find(|number| free(*number))
+}
+
+impl Node {
+    /// Starts again with other dynamic ports after one was found taken. False if that port is fixed, or none is left.
+    pub(super) fn try_other_ports(&mut self, id: AllocId, taken: u16, now: Instant) -> bool {
+        let Some(own) = self.owned.map.get_mut(&id) else { return false };
+        own.avoid.insert(taken);
+        let Some(own) = self.owned.map.get(&id).filter(|own| own.avoid.len() <= MAX_PORT_TRIES) else { return false };
+        let is_dynamic = |spec: &&ServiceSpec| spec.ports.iter().all(|port| port.published != Some(taken));
+        let Some(spec) = own.spec().filter(is_dynamic) else { return false };
+        let others = self.owned.map.iter().filter(|(other, _)| **other != id);
+        let held = others.flat_map(|(_, o)| o.record.ports.iter().map(|p| (p.protocol, p.outer))).collect();
+        let range = &self.config.port_range;
+        let Ok(ports) = choose((&spec.ports, spec.demand()), &own.record.replica, self.me, range, &held, &own.avoid)
+        else {
+            return false;
+        };
+        let Some(own) = self.owned.map.get_mut(&id) else { return false };
+        if !own.step(Cue::Again) {
+            return false;
+        }
+        own.record.ports = ports;
+        (own.start_at, own.resend) = (now, None);
+        self.touched(id, now, true);
+        true
+    }
 }
 
 #[cfg(test)]

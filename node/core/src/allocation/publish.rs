@@ -9,7 +9,9 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::face::NoticeLevel;
-use dunlin_gossip::model::{AllocId, Phase, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, Tail};
+use dunlin_gossip::model::{
+    AllocId, Phase, PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, Tail,
+};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
@@ -70,18 +72,25 @@ impl Node {
     pub(super) fn refuse(&mut self, id: AllocId, reason: RefusalReason, now: Instant, wall: Wall) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let (replica, revision, why) = (own.record.replica.clone(), own.record.revision, fault(&reason));
-        self.refuse_revision(replica, revision, reason, now, wall);
+        self.refuse_revision(replica, revision, (reason, None), now, wall);
         if let Some(why) = why {
             self.hold_against_rollout(id, &why, now, wall);
         }
     }
 
-    /// The same of a revision of which this node need not have claimed anything. For how long.
+    /// Refuses an allocation whose fixed port is taken. That is no fault of its revision.
+    pub(super) fn refuse_port(&mut self, id: AllocId, port: u16, holder: Option<PortHolder>, now: Instant, wall: Wall) {
+        let Some(own) = self.owned.map.get(&id) else { return };
+        let (replica, revision) = (own.record.replica.clone(), own.record.revision);
+        self.refuse_revision(replica, revision, (RefusalReason::PortTaken(port), holder), now, wall);
+    }
+
+    /// Refuses a revision of a replica, claimed here or not, and returns for how long.
     pub(super) fn refuse_revision(
         &mut self,
         replica: ReplicaKey,
         revision: RevisionId,
-        reason: RefusalReason,
+        (reason, holder): (RefusalReason, Option<PortHolder>),
         now: Instant,
         wall: Wall,
     ) -> Duration {
@@ -96,12 +105,12 @@ impl Node {
         // What was tried at the same time has failed once.
         let count = before.map(|r| r.count.saturating_add(u32::from(r.until <= wall))).max().unwrap_or(1);
         let rest = claim::refusal_backoff(count);
-        let text = alloc::format!("refused for {} s: {reason}", rest.as_secs());
+        let view = RefusalView { revision, reason: reason.clone(), holder: holder.clone(), until: now + rest };
+        let text = alloc::format!("refused for {} s: {view}", rest.as_secs());
         self.log.replica(NoticeLevel::Warn, EventKind::Refusal, self.me, &replica, text);
-        let view = RefusalView { revision, reason: reason.clone(), until: now + rest };
         self.view.set_refusal(self.me, &replica, Some(view));
         let until = wall.plus(rest);
-        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: Tail(None) };
+        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: Tail(holder) };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
         rest
@@ -113,7 +122,11 @@ impl Node {
         let (replica, revision, reason) =
             (own.record.replica.clone(), own.record.revision, RefusalReason::Preempted(by.clone()));
         let until = now + claim::REFUSAL_FIRST;
-        self.view.set_refusal(self.me, &replica, Some(RefusalView { revision, reason: reason.clone(), until }));
+        self.view.set_refusal(
+            self.me,
+            &replica,
+            Some(RefusalView { revision, reason: reason.clone(), holder: None, until }),
+        );
         let until = wall.plus(claim::REFUSAL_FIRST);
         let refusal = Refusal { replica: replica.clone(), revision, reason, count: 1, until, holder: Tail(None) };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
@@ -130,7 +143,7 @@ impl Node {
             return;
         }
         let until = now + rest.min(claim::refusal_backoff(refusal.count));
-        let view = RefusalView { revision: refusal.revision, reason: refusal.reason.clone(), until };
+        let view = RefusalView::new(refusal.clone(), until);
         self.view.set_refusal(self.me, &replica, Some(view));
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);

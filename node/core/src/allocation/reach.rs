@@ -152,8 +152,18 @@ impl Own {
         self.listening = Listening::begin(self, header, now).filter(|_| instance.is_none());
         let before = self.record.endpoint.take();
         let assumed = self.listening.as_ref().and_then(|listening| listening.assumed(before));
-        let (node, ports) = (header.service_address, self.record.ports.clone());
-        self.record.endpoint = Some(Endpoint { instance: instance.or(assumed), node, ports });
+        let (node, mut ports) = (header.service_address, self.record.ports.clone());
+        let mut instance = instance.or(assumed);
+        // Names lead to the node's address, so they leave out a port whose `host_ip` is another one.
+        for port in ports.iter_mut().filter(|port| port.reach == Reach::Flock) {
+            let Some(named) = self.spec().and_then(|spec| spec.host_ips().exclusive(&port.name)) else { continue };
+            if !named.contains(&node) {
+                port.reach = Reach::Node;
+            } else if header.supply.presence.second_address.is_some_and(|second| !named.contains(&second)) {
+                instance = Some(node);
+            }
+        }
+        self.record.endpoint = Some(Endpoint { instance, node, ports });
     }
 }
 

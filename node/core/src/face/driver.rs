@@ -7,11 +7,12 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, DriverKind, Probe, PublishedPort, ReplicaKey, Resources, ServiceName, StopPolicy, VolumeName, Workload,
+    AllocId, DriverKind, HostAddresses, HostIps, PortHolder, Probe, PublishedPort, ReplicaKey, Resources, ServiceName,
+    StopPolicy, VolumeName, Workload,
 };
 use dunlin_gossip::time::{Duration, Instant};
 
@@ -36,6 +37,8 @@ pub enum DriverCommand {
         alloc: AllocId,
         /// Which image.
         image: String,
+        /// False if the node may only look whether it has the image.
+        may_pull: bool,
     },
     /// Its keeper shall kill it then, and no earlier. Not answered; who runs nothing under it ignores this.
     Extend {
@@ -98,7 +101,9 @@ pub struct StartSpec {
     pub environment: BTreeMap<String, String>,
     /// Ports, with the numbers on the node.
     pub ports: Vec<PublishedPort>,
-    /// The address that its ports are published on.
+    /// The addresses that the file names for its ports.
+    pub host_ips: HostIps,
+    /// The address at which other nodes reach its ports.
     pub address: IpAddr,
     /// And the one of the other family, if its node has one.
     pub second_address: Option<IpAddr>,
@@ -143,8 +148,8 @@ impl Exit {
 /// Why a start failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StartFailure {
-    /// Another process has this port; choose another if it was a dynamic one.
-    PortTaken(u16),
+    /// Somebody has this port, and who if that is known; choose another if it was a dynamic one.
+    PortTaken(u16, Option<PortHolder>),
     /// This driver does not work here now.
     NoDriver,
     /// The driver's own words (no such program, no such image, permission).
@@ -234,6 +239,23 @@ pub enum DriverEvent {
     Adopted(Vec<Adopted>),
     /// Which drivers answer now (an engine appeared or went away).
     Drivers(Vec<DriverKind>),
+    /// The host's addresses: soon after `Adopted`, at each change, and now and then.
+    Addresses(Box<AddressReport>),
+}
+
+/// The addresses of the host, and those at which its containers are published.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AddressReport {
+    /// The addresses for the node's header.
+    pub addresses: HostAddresses,
+    /// True if the host should have the node's address and does not.
+    pub is_missing: bool,
+    /// Where a port has to listen to be reached at the node's address. The two differ behind an address translation.
+    pub listens_at: IpAddr,
+    /// True if a port without `host_ip` may listen on 0.0.0.0.
+    pub allows_wildcard: bool,
+    /// Where each running container is published, by allocation and attempt; empty if the engine does not answer.
+    pub bindings: BTreeMap<(AllocId, u32), Vec<SocketAddr>>,
 }
 
 /// One thing found at boot.

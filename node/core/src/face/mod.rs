@@ -8,8 +8,8 @@ mod output;
 mod request;
 
 pub use driver::{
-    Adopted, DriverCommand, DriverEvent, Exit, FETCH_PATIENCE, FetchOutcome, ProbeOutcome, StartFailure, StartSpec,
-    Trial,
+    AddressReport, Adopted, DriverCommand, DriverEvent, Exit, FETCH_PATIENCE, FetchOutcome, ProbeOutcome, StartFailure,
+    StartSpec, Trial,
 };
 pub use input::{Input, NodeConfig};
 pub use output::{Event, EventKind, Output, Outputs};

@@ -79,6 +79,9 @@ fn test(constraint: &Constraint) -> Test<'_> {
 
 /// True if a node meets a constraint.
 fn meets(constraint: &Constraint, test: &Test<'_>, node: NodeId, header: &NodeHeader) -> bool {
+    if let Some(address) = constraint.address() {
+        return header.has_address(address);
+    }
     let id = (constraint.attribute == "node.id").then(|| node.to_string());
     allows(constraint.op, test, attribute(&constraint.attribute, id.as_deref(), header))
 }
@@ -89,7 +92,9 @@ fn meets(constraint: &Constraint, test: &Test<'_>, node: NodeId, header: &NodeHe
 pub fn contradiction<'a>(constraints: impl Iterator<Item = &'a Constraint> + Clone) -> Option<usize> {
     constraints.clone().enumerate().position(|(upto, constraint)| {
         let same = || constraints.clone().take(upto + 1).filter(|other| other.attribute == constraint.attribute);
-        values(same()).is_some_and(|left| left.is_empty()) || versions_exclude(same())
+        let is_empty = values(same()).is_some_and(|left| left.is_empty()) || versions_exclude(same());
+        // A host has many addresses.
+        is_empty && constraint.address().is_none()
     })
 }
 

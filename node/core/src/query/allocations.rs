@@ -3,18 +3,15 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::{Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, Allocation, Finish, Phase, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey,
-};
+use dunlin_gossip::model::{AllocId, Allocation, Finish, Phase, ReplicaKey, Resources, ServiceKey};
 use dunlin_gossip::wire::RecordId;
 
 use super::behind::{follows, held_back};
 use super::miss::{self, all_reasons};
 use super::waves::{about_to_be, stays};
-use super::{AllocationRow, ask, node_name, replica_text, unclaimed};
+use super::{AllocationRow, ask, node_name, ports, replica_text, unclaimed};
 use crate::allocation::learn::learns;
 use crate::engine::Node;
 use crate::view::InForce;
@@ -67,14 +64,6 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
         let record = node.gossip().state().value(&RecordId::allocation(at, id))?;
         record.read_as::<Allocation>()
     });
-    let endpoint = alloc.endpoint.as_ref().map(|endpoint| {
-        let address = endpoint.instance.unwrap_or(endpoint.node);
-        let text = |p: &PublishedPort| {
-            let at = if p.reach == Reach::Node { Ipv4Addr::LOCALHOST.into() } else { address };
-            alloc::format!("{}/{}", SocketAddr::new(at, p.outer), p.protocol.as_str())
-        };
-        endpoint.ports.iter().map(text).collect()
-    });
     let end = view.finish(&alloc.replica).filter(|end| is_end_of(end, at, alloc));
     // The end and the claim are two records, and the end may arrive first.
     if let Some(end) = end.filter(|_| alloc.phase.is_live()) {
@@ -91,7 +80,8 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
         ready: alloc.ready && view.stands(at),
         revision: alloc.revision.to_string(),
         epoch: alloc.epoch.0,
-        endpoint: endpoint.unwrap_or_default(),
+        endpoint: ports::endpoints(view, alloc),
+        closed_addresses: ports::closed_addresses(view, at, alloc),
         cpu_reserved_milli: reservation.cpu_milli,
         memory_reserved_bytes: reservation.memory_bytes,
         learnt: view.wanted(&alloc.replica).is_some_and(|force| {
@@ -131,6 +121,7 @@ fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
         revision: end.revision.to_string(),
         epoch: end.epoch.0,
         endpoint: Vec::new(),
+        closed_addresses: Vec::new(),
         cpu_reserved_milli: 0,
         memory_reserved_bytes: 0,
         learnt: false,
@@ -154,6 +145,7 @@ fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[St
         revision: force.revision.to_string(),
         epoch: 0,
         endpoint: Vec::new(),
+        closed_addresses: Vec::new(),
         cpu_reserved_milli: force.service.spec.reservation.cpu_milli,
         memory_reserved_bytes: force.service.spec.reservation.memory_bytes,
         learnt: false,

@@ -9,6 +9,7 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, ServiceKey, Slot, UpdateO
 
 use super::{node_name, replica_text};
 use crate::engine::Node;
+use crate::images;
 use crate::rollout::Turns;
 use crate::view::InForce;
 
@@ -19,7 +20,7 @@ pub(super) fn held_back(node: &Node, at: NodeId, alloc: &Allocation) -> Option<S
         view.wanted(&alloc.replica).filter(|force| alloc.phase.is_live() && force.revision != alloc.revision)?;
     let mut refusals = view.refusals(&alloc.replica);
     let (_, refusal) = refusals.find(|(by, refusal)| *by == at && refusal.revision == force.revision)?;
-    Some(format!("waits for its new revision: {}", refusal.reason))
+    Some(format!("waits for its new revision: {refusal}"))
 }
 
 /// Why a new allocation has not begun, if the one before is still ending on its node.
@@ -48,6 +49,6 @@ pub(super) fn holds_up(node: &Node, key: &ServiceKey, force: &InForce) -> Option
             && view.update_policy(key).order == UpdateOrder::StopFirst
             && view.is_superseded(&next.replica, force.revision);
         let (next, at) = (replica_text(node, &next.replica), node_name(node, at));
-        waits.then(|| format!("{next} is next, once {at} has image {}", image.image))
+        waits.then(|| format!("{next} is next, once {at} has image {}", images::as_written(&force.service.spec, image)))
     })
 }

@@ -165,7 +165,7 @@ fn against<'a>(
         Slot::Node(node) => {
             // Nobody else has ever tried it.
             let own = view.refusals(waiting.replica).filter(|(_, refusal)| refusal.revision == revision);
-            let own = own.map(|(node, refusal)| (node, refusal.reason.to_string())).collect();
+            let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect();
             (ask::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
         }
         Slot::Number(_) | Slot::Run(..) => (0..nodes.len(), view.refused_lately(waiting.replica, revision)),

@@ -13,6 +13,7 @@ mod flock;
 mod logs;
 pub(crate) mod miss;
 mod named;
+mod ports;
 mod rollouts;
 mod rows;
 mod runs;
@@ -51,6 +52,7 @@ use miss::Wait;
 use waves::{wave_row, wave_text};
 
 use crate::engine::Node;
+use crate::images;
 use crate::place::{self, Waiting};
 use crate::view::{InForce, View};
 
@@ -168,7 +170,8 @@ fn service_row(node: &Node, key: &ServiceKey, force: &InForce, wait: Wait) -> Se
         failed: view.tally(key).failed,
         updated,
         ports: port_texts(&force.service.spec),
-        workload: workload_text(&force.service.spec.workload),
+        workload: workload_text(&force.service.spec),
+        digest: images::digest(&force.service.spec).map(ToString::to_string),
         state,
         waiting: wait.why,
         schedule: cron.map(runs::schedule),
@@ -357,9 +360,9 @@ fn port_texts(spec: &ServiceSpec) -> Vec<String> {
     spec.ports.iter().enumerate().map(text).collect()
 }
 
-fn workload_text(workload: &Workload) -> String {
-    match workload {
+fn workload_text(spec: &ServiceSpec) -> String {
+    match &spec.workload {
         Workload::Exec(exec) => exec.argv.join(" "),
-        Workload::Docker(image) => image.image.clone(),
+        Workload::Docker(image) => images::as_written(spec, image).to_string(),
     }
 }

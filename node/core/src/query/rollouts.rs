@@ -84,6 +84,8 @@ pub struct RevisionRow {
     pub at_ms: u64,
     /// The command or the image.
     pub workload: String,
+    /// The digest of its image, if it has one.
+    pub digest: Option<String>,
 }
 
 /// The rollouts of all services in force.
@@ -291,7 +293,7 @@ fn failure(node: &Node, failure: &Failure) -> FailureRow {
 
 fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) -> Vec<RevisionRow> {
     let view = node.view();
-    let row = |revision: RevisionId, at_ms, workload| RevisionRow {
+    let row = |revision: RevisionId, at_ms, spec| RevisionRow {
         revision: revision.to_string(),
         state: match () {
             () if revision == force.revision => "in-force",
@@ -299,15 +301,15 @@ fn revisions(node: &Node, key: &ServiceKey, force: &InForce, asked: RevisionId) 
             () => "kept",
         },
         at_ms,
-        workload,
+        workload: workload_text(spec),
+        digest: crate::images::digest(spec).map(ToString::to_string),
     };
     let others = view.kept(key).filter(|(revision, _)| *revision != asked);
-    let mut rows: Vec<RevisionRow> = others
-        .map(|(revision, kept)| row(revision, kept.hlc.wall().0, workload_text(&kept.service.spec.workload)))
-        .collect();
+    let mut rows: Vec<RevisionRow> =
+        others.map(|(revision, kept)| row(revision, kept.hlc.wall().0, &kept.service.spec)).collect();
     rows.sort_by_key(|row| core::cmp::Reverse(row.at_ms));
     if let Some((_, service)) = view.asked(key) {
-        rows.insert(0, row(asked, force.hlc.wall().0, workload_text(&service.spec.workload)));
+        rows.insert(0, row(asked, force.hlc.wall().0, &service.spec));
     }
     rows
 }

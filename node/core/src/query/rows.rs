@@ -85,6 +85,8 @@ pub struct ServiceRow {
     pub ports: Vec<String>,
     /// The command or the image.
     pub workload: String,
+    /// The digest of the image that every node runs; none for a process, and for an image that is used by its tag.
+    pub digest: Option<String>,
     /// `ready`, `starting`, `waiting` (replicas without an owner) or `updating`; of a job `running`, `waiting`, `complete` or
     /// `failed`; of a cron service `scheduled`, `running`, `waiting` or `suspended` (it has no replicas).
     pub state: &'static str,
@@ -138,6 +140,8 @@ pub struct AllocationRow {
     pub epoch: u64,
     /// Where it is reached, as `address:port/protocol`.
     pub endpoint: Vec<String>,
+    /// Public addresses of its host on which its fixed ports stay closed.
+    pub closed_addresses: Vec<String>,
     /// What counts against its node: thousandths of a CPU.
     pub cpu_reserved_milli: u64,
     /// What counts against its node: bytes.

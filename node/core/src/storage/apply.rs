@@ -24,8 +24,8 @@ pub(super) fn apply(
     services
 }
 
-/// Updates the revisions that `depends_on` with `restart: true` names: a changed file restarts the dependents too.
-fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
+/// Updates the revisions that `depends_on` with `restart: true` names: a changed file or image restarts the dependents too.
+pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
     let mut revisions: BTreeMap<ServiceName, RevisionId> = BTreeMap::new();
     let mut entered = BTreeSet::new();
     let mut open: Vec<ServiceName> = services.keys().cloned().collect();

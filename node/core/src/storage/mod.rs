@@ -8,7 +8,7 @@
 //! Reading order: `facts` (the input), `before` (what the last deploy decided), `paths` (the rule for one path), `holders`
 //! (which node has the data), `apply` (the changed specifications), `notes` (what people are told).
 
-mod apply;
+pub(crate) mod apply;
 mod before;
 mod facts;
 mod holders;

@@ -288,7 +288,8 @@ pub(crate) mod tests {
         let (mut view, web) = waiting();
         let replica = ReplicaKey { service: web.clone(), slot: Slot::Number(1) };
         for (revision, is_open) in [(RevisionId(1), false), (view.services()[&web].revision, true)] {
-            let refusal = RefusalView { revision, reason: RefusalReason::NeverReady, until: Instant::ZERO };
+            let refusal =
+                RefusalView { revision, reason: RefusalReason::NeverReady, holder: None, until: Instant::ZERO };
             view.set_refusal(HERE, &replica, Some(refusal));
             assert_eq!(view.awaited(&web).is_none(), is_open);
         }

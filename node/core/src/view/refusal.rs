@@ -4,10 +4,11 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot};
+use dunlin_gossip::model::{PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -22,8 +23,23 @@ pub struct RefusalView {
     pub revision: RevisionId,
     /// Why.
     pub reason: RefusalReason,
+    /// Who holds the port, if that is the reason and it is known.
+    pub holder: Option<PortHolder>,
     /// Until when.
     pub until: Instant,
+}
+
+impl RefusalView {
+    pub(crate) fn new(refusal: Refusal, until: Instant) -> Self {
+        Self { revision: refusal.revision, reason: refusal.reason, holder: refusal.holder.0, until }
+    }
+}
+
+impl fmt::Display for RefusalView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.reason)?;
+        self.holder.iter().try_for_each(|holder| write!(f, " by {holder}"))
+    }
 }
 
 /// Who refuses something now, in order, and when the first of them will have done.
@@ -109,7 +125,7 @@ impl View {
     /// tells by its own clock.
     pub(crate) fn refused_lately(&self, replica: &ReplicaKey, revision: RevisionId) -> BTreeMap<NodeId, String> {
         let all = self.held_against(replica, revision);
-        all.map(|(node, refusal)| (node, refusal.reason.to_string())).collect()
+        all.map(|(node, refusal)| (node, refusal.to_string())).collect()
     }
 
     /// On how many nodes a revision of a replica has failed lately, whether they refuse it still or not. What has no room
@@ -170,8 +186,8 @@ impl View {
         let Some(refusal) = record.read_as::<Refusal>() else { return Change::Unreadable };
         let rest = Duration::from_millis(refusal.until.0.saturating_sub(wall.0));
         let until = now + rest.min(claim::refusal_backoff(refusal.count));
-        let view = RefusalView { revision: refusal.revision, reason: refusal.reason, until };
-        self.set_refusal(node, &refusal.replica, Some(view));
-        Change::Refusal(refusal.replica)
+        let replica = refusal.replica.clone();
+        self.set_refusal(node, &replica, Some(RefusalView::new(refusal, until)));
+        Change::Refusal(replica)
     }
 }

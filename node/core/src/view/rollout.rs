@@ -73,6 +73,13 @@ impl View {
         self.rollouts.kept.get(service).into_iter().flatten().map(|(revision, kept)| (*revision, kept))
     }
 
+    /// Every specification that is wanted, staged or kept. Some come more than once.
+    pub(crate) fn all_revisions(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let kept = self.rollouts.kept.values().flat_map(BTreeMap::values).map(|kept| &kept.service);
+        let written = self.registers.values().chain(self.waves.staged.values()).map(|register| &register.value);
+        self.services.values().map(|force| &force.service).chain(written).chain(kept)
+    }
+
     /// A service's specification at a revision, if that is wanted or kept.
     pub(crate) fn at_revision(&self, service: &ServiceKey, revision: RevisionId) -> Option<Arc<Service>> {
         let wanted = self.registers.get(service).filter(|register| register.revision == revision);

@@ -25,7 +25,7 @@ use crate::skip;
 pub(super) struct Waves {
     /// Each with the stamp of its record.
     open: BTreeMap<StackName, (Hlc, Wave)>,
-    staged: BTreeMap<ServiceKey, Register>,
+    pub(super) staged: BTreeMap<ServiceKey, Register>,
     verdicts: BTreeMap<StackName, BTreeMap<NodeId, Verdict>>,
     /// Of which deploy the staged services are acted on here.
     acting: BTreeMap<StackName, Hlc>,

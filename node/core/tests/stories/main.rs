@@ -16,6 +16,7 @@ mod naming;
 mod orders;
 mod peers;
 mod placing;
+mod ports;
 mod removal;
 mod restarts;
 mod rollouts;

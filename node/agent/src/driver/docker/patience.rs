@@ -76,7 +76,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (cluster, node) = (ClusterId([1; 16]), NodeId([2; 16]));
         let (place, resolvers) = (Place::new(dir.path(), cluster, node).unwrap(), Arc::new(Resolvers::new("d")));
-        let engine = Engine::new(cluster, node, String::new(), Vec::new(), resolvers, place);
+        let engine = Engine::new(cluster, node, String::new(), Vec::new(), resolvers, place, Default::default());
         let docker = Docker::connect_with_unix(dir.path().to_str().unwrap(), 30, API_DEFAULT_VERSION).unwrap();
         engine.seen().client = Some(docker.clone());
         assert_eq!(engine.long_call(&docker, async |docker| Ok(docker.timeout())).await.unwrap(), LONG_CALL);

@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
+use super::digests::abbreviate;
 use super::{Engine, call, reference, status, text, unanswered};
 
 /// How long a start waits for a missing image: less than the core waits for the answer to a start (5 minutes), so that
@@ -94,7 +95,11 @@ impl Pulls {
 
 impl Engine {
     /// Waits for an image from its registry. May be dropped at any time: the image comes all the same.
-    pub(in crate::driver) async fn pull(&self, image: &str) -> Result<(), StartFailure> {
+    pub(in crate::driver) async fn pull(&self, image: &str, may_pull: bool) -> Result<(), StartFailure> {
+        if !may_pull {
+            let text = format!("image {image} is not on this node, and its pull_policy forbids a pull: docker load it");
+            return Err(StartFailure::Other(text));
+        }
         let (docker, name) = (self.client()?, reference(image));
         let options = CreateImageOptionsBuilder::default().from_image(&name).build();
         let fetch = async move {
@@ -109,24 +114,31 @@ impl Engine {
             }
         };
         let why = match timeout(PATIENCE, self.pulls.bring(&name, fetch)).await {
-            Ok(Ok(())) => return Ok(()),
+            Ok(Ok(())) => {
+                self.keep_image(image).await;
+                self.move_plain_tag(image).await;
+                return Ok(());
+            }
             // The remedy first: what registries say is long, and cut off.
             Ok(Err(why)) => format!(
                 "is not on this node and could not be pulled (check its name, or load it here with docker load): {why}"
             ),
             Err(_) => "is still on its way to this node, which tries again later".to_owned(),
         };
-        Err(StartFailure::Other(format!("image {image} {why}")))
+        Err(StartFailure::Other(format!("image {} {why}", abbreviate(image))))
     }
 
     /// How far an image is for which something waits that runs. If this node lacks it, it is on its way from here on.
-    pub(in crate::driver) async fn fetch(&self, image: &str) -> FetchOutcome {
+    pub(in crate::driver) async fn fetch(&self, image: &str, may_pull: bool) -> FetchOutcome {
         let fetched = async {
             let looked = call(self.client()?.inspect_image(&reference(image))).await;
             match looked {
                 // An engine may say more of it than can be read here.
-                Ok(_) | Err(Error::JsonDataError { .. }) => Ok(()),
-                Err(error) if status(&error) == Some(404) => self.pull(image).await,
+                Ok(_) | Err(Error::JsonDataError { .. }) => {
+                    self.keep_image(image).await;
+                    Ok(())
+                }
+                Err(error) if status(&error) == Some(404) => self.pull(image, may_pull).await,
                 // It goes down, or begins anew: that says nothing against the image.
                 Err(error) if status(&error).is_none_or(|code| code >= 500) => Err(StartFailure::NoDriver),
                 Err(error) => Err(StartFailure::Other(unanswered(&error))),

@@ -212,7 +212,7 @@ impl History {
         let reason = if of_service { RefusalReason::StartFailed("no".into()) } else { RefusalReason::NoRoom };
         let until = self.world.now + Duration::from_secs(1 + self.rng.below(20));
         let revision = self.world.services[&replica.service].revision;
-        self.view.set_refusal(node, &replica, Some(RefusalView { revision, reason, until }));
+        self.view.set_refusal(node, &replica, Some(RefusalView { revision, reason, holder: None, until }));
         self.world.refusals.retain(|refusal| (refusal.node, &refusal.replica) != (node, &replica));
         self.world.refusals.push(Refusal { node, replica, revision, of_service, until });
     }

@@ -23,6 +23,7 @@ use crate::admit;
 use crate::drain::at_a_time;
 use crate::place::ordered_off;
 use crate::place::preempt::Preemption;
+use crate::query::ports;
 use crate::rollout::paused;
 use crate::view::{InForce, View, is_lone};
 
@@ -94,6 +95,7 @@ pub fn plan(
     changes.sort();
     let waiting = changes.iter().filter(|change| change.lacks_place()).count();
     warnings.extend(homeless(&changes, stack, services));
+    warnings.extend(ports::warnings(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| paused(view, &key)));
     Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ground), changes, warnings })

@@ -20,9 +20,9 @@ use dunlin_gossip::face::{
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
-    AllocId, Asker, DriverKind, Mode, NodeHeader, NodeName, Platform, PortSpec, Protocol, Resources, RestartCondition,
-    RestartPolicy, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, ServiceSpec, StackName, StopPolicy,
-    Workload,
+    AllocId, Asker, DriverKind, Mode, NodeHeader, NodeName, Platform, PortHolder, PortSpec, Protocol, Resources,
+    RestartCondition, RestartPolicy, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, ServiceSpec,
+    StackName, StopPolicy, Workload,
 };
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -507,7 +507,8 @@ impl Flock {
                 let (alloc, attempt) = (spec.alloc, spec.attempt);
                 let busy = spec.ports.iter().map(|p| p.outer).find(|p| host.busy_ports.contains(p));
                 if let Some(port) = busy {
-                    DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::PortTaken(port) }
+                    let holder = PortHolder::Process { name: "stranger".to_string(), pid: 7 };
+                    DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::PortTaken(port, Some(holder)) }
                 } else if host.broken {
                     let failure = StartFailure::Other("no such program".to_string());
                     DriverEvent::StartFailed { alloc, attempt, failure }
@@ -520,7 +521,7 @@ impl Flock {
                 }
             }
             DriverCommand::Fetch { .. } if host.silent => return,
-            DriverCommand::Fetch { alloc, image } => {
+            DriverCommand::Fetch { alloc, image, .. } => {
                 let failure = StartFailure::Other("no such image".to_string());
                 let outcome = match (host.pulling, host.broken) {
                     (true, _) => FetchOutcome::Coming,

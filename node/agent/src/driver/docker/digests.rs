@@ -1,0 +1,125 @@
+//! Digests of tags, and the tags that keep an image which was pulled by its digest.
+//!
+//! `docker image prune` deletes an image that has no tag. So a node tags what it runs by digest, and removes that tag
+//! once no revision names the digest any more.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
+use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved};
+use tokio::time::timeout;
+
+use super::{Engine, call, text};
+use crate::driver::Drivers;
+
+/// How long a registry gets for one answer. A guess: the engine needs several round trips to Docker Hub for it.
+pub(crate) const LOOKUP: Duration = Duration::from_secs(5);
+/// Digits of a digest in a tag, as many as `docker images` shows of an id.
+const SHORT_DIGEST: usize = 12;
+/// Characters of the original tag in a keeping tag. A tag has 128 at most.
+const MAX_TAG_PREFIX: usize = 96;
+
+impl Drivers {
+    /// The digest that a tag stands for; none if neither the engine nor its registry tells within [`LOOKUP`].
+    pub async fn resolve_image(&self, lookup: &Lookup) -> Option<Resolved> {
+        let docker = self.shared.engine.client().ok()?;
+        let resolved = timeout(LOOKUP, resolve(&docker, lookup)).await;
+        let resolved = resolved.unwrap_or_else(|_| Err(format!("no answer within {LOOKUP:?}")));
+        resolved.inspect_err(|why| tracing::info!(image = lookup.image, why, "no registry tells the digest")).ok()
+    }
+
+    /// Removes this cluster's keeping tags from images that `in_use` does not name. The engine deletes an image with its
+    /// last tag, unless a container has it.
+    pub async fn release_images(&self, in_use: impl Future<Output = Option<BTreeSet<String>>>) {
+        let engine = &self.shared.engine;
+        let Ok(docker) = engine.client() else { return };
+        // The list comes first: a deploy in between must not lose the tag that it has just got.
+        let Ok(images) = call(docker.list_images(None::<ListImagesOptions>)).await else { return };
+        let Some(in_use) = in_use.await else { return };
+        let kept: BTreeSet<String> = in_use.iter().filter_map(|image| engine.keeping_tag(image)).collect();
+        let is_kept = |name: &str| Reference::parse(name).tag.is_some_and(|tag| kept.contains(tag));
+        let suffix = engine.tag_suffix();
+        for name in images.iter().flat_map(|image| &image.repo_tags).filter(|name| name.ends_with(&suffix)) {
+            if !is_kept(name)
+                && let Err(error) = call(docker.remove_image(name, None::<RemoveImageOptions>, None)).await
+            {
+                tracing::debug!(image = name, %error, "an image that no revision names stays for now");
+            }
+        }
+    }
+}
+
+async fn resolve(docker: &Docker, Lookup { image, local }: &Lookup) -> Result<Resolved, String> {
+    if *local != LocalImage::Ignored
+        && let Ok(found) = docker.inspect_image(image).await
+    {
+        let repository = short_name(Reference::parse(image).repository);
+        let pulled = found.repo_digests.iter().flatten().map(|pulled| Reference::parse(pulled));
+        match pulled.filter(|pulled| short_name(pulled.repository) == repository).find_map(|pulled| pulled.digest) {
+            None => return Ok(Resolved::Built),
+            Some(digest) if *local == LocalImage::Preferred => return Ok(Resolved::Digest(digest.to_owned())),
+            Some(_) => {}
+        }
+    }
+    let found = docker.inspect_registry_image(image, None).await.map_err(|error| text(&error))?;
+    found.descriptor.digest.map(Resolved::Digest).ok_or_else(|| "the answer has no digest".to_owned())
+}
+
+/// A repository's name without the parts that Docker leaves out and Podman writes.
+fn short_name(repository: &str) -> &str {
+    let name = repository.strip_prefix("docker.io/").unwrap_or(repository);
+    name.strip_prefix("library/").unwrap_or(name)
+}
+
+/// A reference for messages: 64 digits of a digest would push the rest out of a refusal.
+pub(super) fn abbreviate(image: &str) -> &str {
+    let digits = image.find('@').and_then(|_| image.rfind(':')).map(|colon| colon + 1 + SHORT_DIGEST);
+    digits.and_then(|end| image.get(..end)).unwrap_or(image)
+}
+
+impl Engine {
+    /// Ends every keeping tag of this cluster. Agents of other clusters may use the same engine.
+    fn tag_suffix(&self) -> String {
+        let [a, b, ..] = self.cluster.0;
+        format!("-dunlin{a:02x}{b:02x}")
+    }
+
+    /// The tag that keeps an image; none if its reference has no digest.
+    fn keeping_tag(&self, image: &str) -> Option<String> {
+        let Reference { tag, digest, .. } = Reference::parse(image);
+        let (_, digits) = digest?.split_once(':')?;
+        let tag = tag.unwrap_or("sha");
+        Some(format!("{tag:.MAX_TAG_PREFIX$}-{digits:.SHORT_DIGEST$}{}", self.tag_suffix()))
+    }
+
+    /// Tags an image that this node has by its digest. A failure only costs a pull later.
+    pub(super) async fn keep_image(&self, image: &str) {
+        if let Some(tag) = self.keeping_tag(image) {
+            self.tag_image(image, &tag).await;
+        }
+    }
+
+    /// Gives an image that was just pulled by digest the tag from the file, as a pull by tag would, so that a deploy
+    /// without a registry finds it. An image that dunlin does not keep never loses that tag.
+    pub(super) async fn move_plain_tag(&self, image: &str) {
+        let Reference { repository, tag: Some(tag), digest: Some(_) } = Reference::parse(image) else { return };
+        let Ok(docker) = self.client() else { return };
+        let may_move = match call(docker.inspect_image(&format!("{repository}:{tag}"))).await {
+            Ok(found) => found.repo_tags.iter().flatten().any(|name| name.ends_with(&self.tag_suffix())),
+            Err(error) => super::status(&error) == Some(404),
+        };
+        if may_move {
+            self.tag_image(image, tag).await;
+        }
+    }
+
+    async fn tag_image(&self, image: &str, tag: &str) {
+        let Ok(docker) = self.client() else { return };
+        let options = TagImageOptionsBuilder::default().repo(Reference::parse(image).repository).tag(tag).build();
+        if let Err(error) = call(docker.tag_image(image, Some(options))).await {
+            tracing::warn!(image, tag, %error, "the engine did not tag an image, so a prune may delete it");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Containers that somebody restarts by hand, with `docker restart` or `docker start`.
+
+use std::time::Duration;
+
+use dunlin_core::face::Exit;
+use tokio::time::{sleep, timeout};
+
+use super::{Engine, Found, State};
+
+/// The pause after a container's end before the engine is asked whether it runs again. A guess: `docker restart` takes
+/// the container's lock for the new start within milliseconds, and the question then waits for that start.
+const RESTART_BEGINS: Duration = Duration::from_millis(250);
+/// How long that question may take. A start takes a second or two on a busy host.
+const RESTART_ENDS: Duration = Duration::from_secs(10);
+
+impl Engine {
+    /// Waits for a container's end. With `may_restart`, an end after which it runs again at once does not count, so
+    /// that `docker restart` keeps the container and its files.
+    pub(in crate::driver) async fn final_end(&self, id: &str, may_restart: bool) -> Exit {
+        loop {
+            let exit = self.end(id).await;
+            if !may_restart || exit == Exit::Lost {
+                return exit;
+            }
+            sleep(RESTART_BEGINS).await;
+            if !matches!(timeout(RESTART_ENDS, self.ended(id)).await, Ok(Ok(None))) || self.is_joined(id).await {
+                return exit;
+            }
+            tracing::info!(container = id, "somebody restarted a container by hand; it stays the replica's");
+        }
+    }
+
+    /// True if other containers share this one's network. A restart leaves them in a namespace that leads nowhere.
+    async fn is_joined(&self, id: &str) -> bool {
+        let mode = format!("container:{id}");
+        let running = self.list_running().await.unwrap_or_default();
+        running.iter().filter_map(|other| other.host_config.as_ref()?.network_mode.as_ref()).any(|other| *other == mode)
+    }
+
+    /// Removes containers of earlier attempts that run beside a later one. `found` is ordered as [`Self::list`] has it.
+    pub(in crate::driver) async fn remove_revived(&self, found: &[Found]) {
+        for (old, next) in found.iter().zip(found.iter().skip(1)) {
+            if old.alloc == next.alloc && old.state == State::Running && self.stop_and_remove(old).await {
+                tracing::warn!(alloc = %old.alloc, "an old container ran beside its replica's new one and was removed");
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Asks engines for the digests that a deploy needs, and has the engine release images that no revision names.
+//! [`dunlin_core::images`] decides what to ask and what the answers mean.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::face::Problem;
+use dunlin_core::images::{Lookup, PullPolicy, Resolved};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Service, ServiceName, StackName};
+use futures_util::{StreamExt as _, stream};
+use tokio::time::sleep;
+
+use crate::api::Context;
+use crate::api::call::Door;
+use crate::driver::Drivers;
+use crate::relay;
+
+/// Lookups under way at a time: more than nearly every file has images.
+const MAX_LOOKUPS: usize = 32;
+/// How long all lookups of a deploy may take. The command line waits 15 s beyond its own time-out.
+const ALL_LOOKUPS: Duration = Duration::from_secs(10);
+/// Nodes that are tried for one lookup: one may be gone, or of a version that does not know the question.
+const MAX_ENGINES: usize = 3;
+/// How often images are released. A guess.
+const RELEASE_EVERY: Duration = Duration::from_secs(3_600);
+
+/// Pins the images of a deploy to digests, and returns the warnings.
+pub(crate) async fn pin(
+    context: &Context,
+    stack: &StackName,
+    services: &mut BTreeMap<ServiceName, Service>,
+    policies: &BTreeMap<ServiceName, PullPolicy>,
+) -> Result<Vec<String>, Problem> {
+    let pinning = context.door.pinning(stack.clone()).await?;
+    let engines = pinning.engines.as_slice();
+    let answer = |lookup: Lookup| async move { resolve(context, engines, &lookup).await.map(|found| (lookup, found)) };
+    let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
+    let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
+    Ok(pinning.apply(services, policies, &answers.into_iter().flatten().collect()))
+}
+
+/// The answer of the first engine that can be asked.
+async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Option<Resolved> {
+    for node in engines.iter().copied().take(MAX_ENGINES) {
+        if node == context.me {
+            return context.drivers.resolve_image(lookup).await;
+        }
+        match relay::resolve_image(&context.net, node, lookup).await {
+            Ok(answer) => return answer,
+            Err(problem) => tracing::debug!(%node, why = problem.text, "a node was not asked for a digest"),
+        }
+    }
+    None
+}
+
+/// Releases unused images now and then, for as long as the agent runs.
+pub(crate) async fn release_unused(door: Door, drivers: Arc<Drivers>) {
+    loop {
+        sleep(RELEASE_EVERY).await;
+        drivers.release_images(async { door.images_in_use().await.ok() }).await;
+    }
+}

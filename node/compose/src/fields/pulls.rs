@@ -1,0 +1,65 @@
+//! `pull_policy` and `pull_refresh_after`. Only `never` and `build` are part of a revision; the other policies tell a
+//! deploy when to ask the registry.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+
+use dunlin_core::images::PullPolicy;
+use dunlin_gossip::model::{ContainerOption, ServiceName};
+
+use super::amounts::{duration, parse_duration};
+use crate::problem::Log;
+use crate::tree::{Entry, Kind};
+use crate::value::{Value, quoted};
+
+const POLICIES: &str = "write always, missing, never, daily, weekly, or every_ and a duration, as in every_12h";
+const DAY_SECONDS: u64 = 24 * 3_600;
+
+/// The option of a container whose image no node may pull. [`pull_policies`] reports the faults of the key.
+pub(super) fn never_pull(value: &Value<'_>, _: &mut Log<'_>) -> Option<ContainerOption> {
+    matches!(&value.node.kind, Kind::Scalar(scalar) if matches!(scalar.text.as_str(), "never" | "build"))
+        .then_some(ContainerOption::NeverPull)
+}
+
+/// The policies of the services that state one.
+pub(crate) fn pull_policies(services: &Value<'_>, log: &mut Log<'_>) -> BTreeMap<ServiceName, PullPolicy> {
+    let read = |service: &Entry| Some((policy(service, log)?, ServiceName::new(&service.key).ok()?));
+    services.node.entries().iter().filter_map(read).map(|(policy, name)| (name, policy)).collect()
+}
+
+fn policy(service: &Entry, log: &mut Log<'_>) -> Option<PullPolicy> {
+    let get = |key: &str| {
+        let node = service.value.get(key).filter(|node| !node.is_null())?;
+        Some(Value::new(format!("services.{}.{key}", service.key), node))
+    };
+    let (value, after) = (get("pull_policy"), get("pull_refresh_after"));
+    let text = value.as_ref().and_then(|value| value.text(log, POLICIES));
+    if let Some(after) = after.as_ref().filter(|_| text != Some("refresh")) {
+        log.warn(after.mark(), &after.path, "only pull_policy: refresh reads this key", "write that, or remove it");
+    }
+    let value = value?;
+    match text? {
+        "" | "never" => None,
+        "build" => {
+            let what = "dunlin builds no images, so each node needs this one already";
+            log.warn(value.mark(), &value.path, what, "build or load it on the nodes, or remove the key to pull it");
+            None
+        }
+        "always" => Some(PullPolicy::Always),
+        "missing" | "if_not_present" => Some(PullPolicy::Missing),
+        "daily" => Some(PullPolicy::EverySeconds(DAY_SECONDS)),
+        "weekly" => Some(PullPolicy::EverySeconds(7 * DAY_SECONDS)),
+        "refresh" => match after {
+            Some(after) => duration(&after, log).map(|period| PullPolicy::EverySeconds(period.as_secs())),
+            None => Some(PullPolicy::Always),
+        },
+        other => {
+            let nanos = other.strip_prefix("every_").and_then(parse_duration);
+            let seconds = nanos.and_then(|nanos| u64::try_from(nanos / 1_000_000_000).ok());
+            if seconds.is_none() {
+                value.error(log, format!("{} is no pull policy", quoted(other)), POLICIES);
+            }
+            seconds.map(PullPolicy::EverySeconds)
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Keeps published ports in step with the addresses of the host.
+//!
+//! A replica with a port for other nodes is not ready while its host lacks the node's address. It restarts if it listens
+//! at an address that the node has left, or on all addresses of a host that has since got a public one. Such a restart
+//! is no failure: neither the restart policy nor a rollout hears of it.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec, Tail};
+use dunlin_gossip::time::Instant;
+
+use super::Own;
+use super::state::Cue;
+use crate::engine::Node;
+use crate::face::{AddressReport, EventKind, Outputs};
+
+/// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AddressState {
+    /// Nothing speaks against it.
+    Usable,
+    /// The run started while the node had another address. The next report decides.
+    Changed,
+    /// The host lacks the node's address.
+    Missing,
+    /// The run was told to stop, and the next one will listen at the right addresses.
+    Restarting,
+}
+
+/// Why a run has to restart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stale {
+    /// It may not listen at the node's address.
+    Moved,
+    /// It listens on all addresses, which the node does not allow any more.
+    TooOpen,
+}
+
+impl Own {
+    fn cluster_ports(&self) -> impl Iterator<Item = &PublishedPort> {
+        self.record.ports.iter().filter(|port| port.reach == Reach::Flock)
+    }
+
+    /// Holds back the readiness of an adopted run that started under another address.
+    pub(crate) fn note_address_change(&mut self, header: &NodeHeader) {
+        let has_moved = self.record.endpoint.as_ref().is_some_and(|endpoint| endpoint.node != header.service_address);
+        if has_moved && self.cluster_ports().next().is_some() {
+            (self.address, self.record.ready) = (AddressState::Changed, false);
+        }
+    }
+
+    /// The ports and the address for a probe. A port with a `host_ip` is probed there.
+    pub(super) fn probe_target(&self, probe: &Probe, header: &NodeHeader) -> (Vec<PublishedPort>, IpAddr) {
+        let mut ports = self.record.ports.clone();
+        let named = match probe {
+            Probe::Http { port, .. } | Probe::Tcp { port } => self.spec().and_then(|s| s.host_ips().exclusive(port)),
+            Probe::Command(_) => None,
+        };
+        if let Some(&address) = named.and_then(<[IpAddr]>::first) {
+            // The driver probes a port of `Reach::Node` at 127.0.0.1, whatever the address says.
+            ports.iter_mut().for_each(|port| port.reach = Reach::Flock);
+            return (ports, address);
+        }
+        let endpoint = self.record.endpoint.as_ref();
+        (ports, endpoint.map_or(header.service_address, |e| e.instance.unwrap_or(e.node)))
+    }
+
+    fn find_stale(&self, id: AllocId, spec: &ServiceSpec, report: &AddressReport) -> Option<Stale> {
+        if spec.workload.is_on_host_network() {
+            // Nobody knows where a program binds, and its DUNLIN_ADDRESS is out of date.
+            return (self.address == AddressState::Changed && !report.is_missing).then_some(Stale::Moved);
+        }
+        let bindings = report.bindings.get(&(id, self.attempt))?;
+        self.cluster_ports().filter(|port| spec.host_ips().exclusive(&port.name).is_none()).find_map(|port| {
+            let bound = || bindings.iter().filter(|at| at.port() == port.outer).map(SocketAddr::ip);
+            let follows_node = spec.host_ips().of(&port.name).is_empty();
+            if follows_node && !report.allows_wildcard && bound().any(|ip| ip == Ipv4Addr::UNSPECIFIED) {
+                return Some(Stale::TooOpen);
+            }
+            let own = report.listens_at;
+            let covers = |ip: IpAddr| ip == own || (ip.is_unspecified() && ip.is_ipv4() == own.is_ipv4());
+            (!report.is_missing && bound().next().is_some() && !bound().any(covers)).then_some(Stale::Moved)
+        })
+    }
+}
+
+impl Node {
+    /// Takes in the host's addresses and checks every running replica against them.
+    pub(super) fn on_addresses(&mut self, report: &AddressReport, now: Instant, out: &mut Outputs) {
+        let mut header = self.config.header.clone();
+        header.later.0.addresses = Tail(report.addresses.clone());
+        self.on_host(header, now);
+        let is_running = |own: &Own| matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+        let affected = |own: &Own| is_running(own) && !own.killing && own.cluster_ports().next().is_some();
+        let ids: Vec<AllocId> = self.owned.map.iter().filter(|(_, own)| affected(own)).map(|(id, _)| *id).collect();
+        for id in ids {
+            self.check_address(id, report, now, out);
+        }
+    }
+
+    fn check_address(&mut self, id: AllocId, report: &AddressReport, now: Instant, out: &mut Outputs) {
+        let address = self.config.header.service_address;
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        let Some(spec) = own.spec() else { return };
+        let is_well = own.record.phase == Phase::Healthy || spec.health.is_none();
+        let (state, detail) = match own.find_stale(id, spec, report) {
+            Some(Stale::Moved) => (AddressState::Restarting, format!("restarts to listen at {address}")),
+            Some(Stale::TooOpen) => {
+                (AddressState::Restarting, "restarts to stop listening on all addresses".to_string())
+            }
+            None if report.is_missing => (AddressState::Missing, format!("its host has lost the address {address}")),
+            None => (AddressState::Usable, String::new()),
+        };
+        if core::mem::replace(&mut own.address, state) == state {
+            return;
+        }
+        own.record.ready = state == AddressState::Usable && is_well;
+        own.record.detail.clone_from(&detail);
+        if state == AddressState::Restarting {
+            (own.killing, own.resends) = (true, 0);
+        }
+        if state != AddressState::Usable {
+            self.log.replica(NoticeLevel::Warn, EventKind::Allocation, self.me, &own.record.replica, detail);
+        }
+        self.touched(id, now, true);
+        if state == AddressState::Restarting {
+            self.send_stop(id, now, out);
+        }
+    }
+
+    /// Starts the next run of a replica that was stopped because of its addresses.
+    pub(super) fn start_rebound(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        let detail = core::mem::take(&mut own.record.detail);
+        own.run_over(detail);
+        own.step(Cue::Again);
+        own.start_at = now;
+        own.record.restarts = own.record.restarts.saturating_add(1);
+        let service = own.record.replica.service.clone();
+        self.touched(id, now, true);
+        self.mark_users_of(&service);
+        self.try_start(id, now, out);
+    }
+}

@@ -1,0 +1,247 @@
+//! Pins the image tags of a deploy to digests, so that all nodes run the same image under one revision.
+//!
+//! The shell asks a registry for what [`Pinning::lookups`] lists, and hands the answers to [`Pinning::apply`]. A pinned
+//! specification has `name:tag@digest` as its image, which agents of every version pull, and the reference as written in
+//! the label [`WRITTEN_LABEL`].
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{DriverKind, Image, Service, ServiceName, ServiceSpec, StackName, Workload};
+use dunlin_gossip::time::Wall;
+use serde::{Deserialize, Serialize};
+
+use crate::request::listed;
+use crate::storage::apply::renew_dependents;
+use crate::view::View;
+
+/// The label of a pinned specification that holds its image as the file names it.
+pub const WRITTEN_LABEL: &str = "dunlin.image";
+
+/// An image reference, split into its parts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Reference<'a> {
+    /// `[HOST[:PORT]/]NAME`.
+    pub repository: &'a str,
+    /// The tag, if one is written.
+    pub tag: Option<&'a str>,
+    /// `ALGORITHM:HEX`, if one is written.
+    pub digest: Option<&'a str>,
+}
+
+impl<'a> Reference<'a> {
+    /// Splits `[HOST[:PORT]/]NAME[:TAG][@DIGEST]`.
+    #[must_use]
+    pub fn parse(text: &'a str) -> Self {
+        let (named, digest) = text.split_once('@').map_or((text, None), |(named, digest)| (named, Some(digest)));
+        // A colon before a slash belongs to the registry's port.
+        let tagged = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+        let (repository, tag) = tagged.map_or((named, None), |(repository, tag)| (repository, Some(tag)));
+        Self { repository, tag, digest }
+    }
+
+    /// True if the reference begins with the host of a registry.
+    #[must_use]
+    pub fn names_registry(&self) -> bool {
+        self.repository.split_once('/').is_some_and(|(first, _)| first.contains(['.', ':']) || first == "localhost")
+    }
+
+    /// `repository:tag`, where no tag means `latest`.
+    fn tagged(&self) -> String {
+        format!("{}:{}", self.repository, self.tag.unwrap_or("latest"))
+    }
+}
+
+/// When a deploy asks the registry for a tag's digest: `pull_policy`. `never` is part of the specification.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PullPolicy {
+    /// At every deploy, even if the engine has built an image under that tag.
+    Always,
+    /// Only if neither the service nor the engine has an image of that tag yet.
+    Missing,
+    /// At the first deploy in each period of so many seconds, counted from 1970.
+    EverySeconds(u64),
+}
+
+/// Which image that an engine already has under a tag spares the question to the registry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LocalImage {
+    /// None does.
+    Ignored,
+    /// One that was built or imported. Docker Hub may have a stranger's image under the same short name.
+    IfBuilt,
+    /// Any.
+    Preferred,
+}
+
+/// A question for an engine: which digest does this tag stand for?
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Lookup {
+    /// `repository:tag`.
+    pub image: String,
+    /// What an image on the engine's own host means.
+    pub local: LocalImage,
+}
+
+/// An engine's answer to a [`Lookup`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resolved {
+    /// The digest of the image's index, or of its only manifest.
+    Digest(String),
+    /// The image was built or imported on that host, and has no digest.
+    Built,
+}
+
+/// What a deploy needs to know of the cluster to pin the images of one stack.
+#[derive(Clone, Debug, Default)]
+pub struct Pinning {
+    /// Live nodes that have a container engine, this node first.
+    pub engines: Vec<NodeId>,
+    /// The image that each service of the stack runs now.
+    running: BTreeMap<ServiceName, String>,
+    last_deploy: Wall,
+    now: Wall,
+}
+
+impl Pinning {
+    /// Reads what a stack runs now.
+    #[must_use]
+    pub fn new(view: &View, stack: &StackName, now: Wall) -> Self {
+        let has_engine = |node: &NodeId| {
+            let header = view.nodes().get(node).and_then(|known| known.header.as_deref());
+            view.stands(*node) && header.is_some_and(|header| header.drivers.contains(&DriverKind::Docker))
+        };
+        let mut engines: Vec<NodeId> = view.nodes().keys().copied().filter(has_engine).collect();
+        engines.sort_by_key(|node| *node != view.me());
+        let running = view
+            .services_of(stack)
+            .filter_map(|(key, force)| Some((key.service.clone(), container(&force.service.spec)?.image.clone())));
+        let last_deploy = view.stacks().get(stack).map(|(_, manifest)| manifest.deployed.wall()).unwrap_or_default();
+        Self { engines, running: running.collect(), last_deploy, now }
+    }
+
+    /// The questions that this deploy needs answered.
+    #[must_use]
+    pub fn lookups(
+        &self,
+        services: &BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+    ) -> BTreeSet<Lookup> {
+        let lookup = |(name, service): (&ServiceName, &Service)| {
+            self.lookup(name, Reference::parse(unpinned(&service.spec)?), policies.get(name))
+        };
+        services.iter().filter_map(lookup).collect()
+    }
+
+    fn lookup(&self, name: &ServiceName, image: Reference<'_>, policy: Option<&PullPolicy>) -> Option<Lookup> {
+        let running = self.running_tag(name, image);
+        let local = match policy {
+            Some(PullPolicy::Missing) if running.is_some() => return None,
+            Some(PullPolicy::Missing) => LocalImage::Preferred,
+            Some(PullPolicy::EverySeconds(seconds)) => {
+                let period = |at: Wall| at.0.checked_div(seconds.saturating_mul(1_000));
+                let is_fresh = period(self.now).is_some() && period(self.now) == period(self.last_deploy);
+                if is_fresh && running.is_some_and(|running| running.digest.is_some()) {
+                    return None;
+                }
+                LocalImage::Ignored
+            }
+            None if !image.names_registry() => LocalImage::IfBuilt,
+            Some(PullPolicy::Always) | None => LocalImage::Ignored,
+        };
+        Some(Lookup { image: image.tagged(), local })
+    }
+
+    /// The image that a service runs now, if it has the same tag.
+    fn running_tag(&self, name: &ServiceName, image: Reference<'_>) -> Option<Reference<'_>> {
+        let running = Reference::parse(self.running.get(name)?);
+        Some(running).filter(|running| running.tagged() == image.tagged())
+    }
+
+    /// The digest that the last deploy chose for a tag: for this service, or for another if this one is new to the tag.
+    fn last_digest(&self, name: &ServiceName, image: Reference<'_>) -> Option<&str> {
+        let of_others = || self.running.keys().find_map(|other| self.running_tag(other, image)?.digest);
+        self.running_tag(name, image).map_or_else(of_others, |running| running.digest)
+    }
+
+    /// Pins the services and returns the warnings. A lookup without an answer keeps the digest of the last deploy, so
+    /// that a registry that is down changes no revision.
+    pub fn apply(
+        &self,
+        services: &mut BTreeMap<ServiceName, Service>,
+        policies: &BTreeMap<ServiceName, PullPolicy>,
+        answers: &BTreeMap<Lookup, Resolved>,
+    ) -> Vec<String> {
+        let (mut by_tag, mut kept) = (BTreeSet::new(), BTreeSet::new());
+        for (name, service) in services.iter_mut() {
+            let Some(written) = unpinned(&service.spec).map(ToString::to_string) else { continue };
+            let image = Reference::parse(&written);
+            let lookup = self.lookup(name, image, policies.get(name));
+            let digest = match lookup.as_ref().map(|lookup| answers.get(lookup)) {
+                Some(Some(Resolved::Digest(digest))) => Some(digest.as_str()),
+                Some(Some(Resolved::Built)) => None,
+                Some(None) => self.last_digest(name, image).inspect(|_| kept.extend([written.clone()])),
+                None => self.last_digest(name, image),
+            };
+            match (digest, &mut service.spec.workload) {
+                (Some(digest), Workload::Docker(container)) => {
+                    container.image = format!("{}@{digest}", image.tagged());
+                    let labels = &mut service.spec.placing.tolerance.demand.standing.besides.labels;
+                    labels.insert(WRITTEN_LABEL.to_string(), written);
+                }
+                (None, _) | (_, Workload::Exec(_)) => by_tag.extend([written]),
+            }
+        }
+        renew_dependents(services);
+        // The check of the deploy says that no node has an engine.
+        if self.engines.is_empty() {
+            return Vec::new();
+        }
+        let warning = |images: BTreeSet<String>, what: &str, outcome: &str| {
+            (!images.is_empty()).then(|| format!("{what} {}; {outcome}", listed(images.into_iter().collect())))
+        };
+        let by_tag = warning(by_tag, "no registry digest for", "each node runs the image it has under that tag");
+        let kept = warning(kept, "no registry answers for", "the digest of the last deploy stays");
+        by_tag.into_iter().chain(kept).collect()
+    }
+}
+
+fn container(spec: &ServiceSpec) -> Option<&Image> {
+    match &spec.workload {
+        Workload::Docker(image) => Some(image),
+        Workload::Exec(_) => None,
+    }
+}
+
+/// The image of a specification, unless it has a digest already or is never pulled.
+fn unpinned(spec: &ServiceSpec) -> Option<&str> {
+    let image = container(spec).filter(|image| image.may_pull())?;
+    Some(image.image.as_str()).filter(|image| Reference::parse(image).digest.is_none())
+}
+
+/// The image of a container as its file names it.
+#[must_use]
+pub fn as_written<'a>(spec: &'a ServiceSpec, image: &'a Image) -> &'a str {
+    spec.labels().get(WRITTEN_LABEL).unwrap_or(&image.image)
+}
+
+/// The digest of a specification's image, if it has one.
+#[must_use]
+pub fn digest(spec: &ServiceSpec) -> Option<&str> {
+    Reference::parse(&container(spec)?.image).digest
+}
+
+/// The images of all revisions that run, are about to run, or can be rolled back to.
+#[must_use]
+pub fn in_use(view: &View) -> BTreeSet<String> {
+    view.all_revisions().filter_map(|service| Some(container(&service.spec)?.image.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,151 @@
+//! Which tags a deploy looks up, and what it makes of the answers.
+
+use dunlin_gossip::model::{ContainerOption, Dependency, Mode, RevisionId, Until};
+
+use super::*;
+
+const DAY_MS: u64 = 86_400_000;
+
+fn name(text: &str) -> ServiceName {
+    ServiceName::new(text).expect("a name")
+}
+
+fn service(image: &str) -> Service {
+    let image = Image { image: image.into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
+    Service { mode: Mode::Replicated(1), spec: ServiceSpec::bare(Workload::Docker(image)) }
+}
+
+/// A stack whose service `web` runs this image.
+fn running(image: Option<&str>) -> Pinning {
+    let running = image.map(|image| (name("web"), image.to_string())).into_iter().collect();
+    Pinning { engines: Vec::from([NodeId([1; 16])]), running, last_deploy: Wall(DAY_MS), now: Wall(DAY_MS + 5) }
+}
+
+fn deploy(
+    pinning: &Pinning,
+    services: &mut BTreeMap<ServiceName, Service>,
+    policy: Option<PullPolicy>,
+    answer: Option<Resolved>,
+) -> Vec<String> {
+    let policies = policy.map(|policy| (name("web"), policy)).into_iter().collect();
+    let lookups = pinning.lookups(services, &policies).into_iter();
+    let answers = lookups.filter_map(|lookup| Some((lookup, answer.clone()?))).collect();
+    pinning.apply(services, &policies, &answers)
+}
+
+/// The image that `web` gets, and the warnings.
+fn pin(pinning: &Pinning, image: &str, policy: Option<PullPolicy>, answer: Option<Resolved>) -> (String, Vec<String>) {
+    let mut services = BTreeMap::from([(name("web"), service(image))]);
+    let warnings = deploy(pinning, &mut services, policy, answer);
+    (container(&services[&name("web")].spec).expect("a container").image.clone(), warnings)
+}
+
+fn answer(digest: &str) -> Option<Resolved> {
+    Some(Resolved::Digest(digest.into()))
+}
+
+#[test]
+fn reference_is_split_around_the_port_of_its_registry() {
+    let parsed = Reference::parse("host:5000/a/web:2@sha256:00");
+    assert_eq!(parsed, Reference { repository: "host:5000/a/web", tag: Some("2"), digest: Some("sha256:00") });
+    assert_eq!(Reference::parse("host:5000/web").tagged(), "host:5000/web:latest");
+    assert!(parsed.names_registry());
+    assert!(!Reference::parse("shop/web").names_registry());
+}
+
+#[test]
+fn every_deploy_follows_the_tag_by_default() {
+    let pinning = running(Some("web:latest@sha256:01"));
+    assert_eq!(pin(&pinning, "web", None, answer("sha256:02")), ("web:latest@sha256:02".into(), Vec::new()));
+}
+
+#[test]
+fn silent_registry_keeps_the_revision() {
+    let pinning = running(Some("web:1@sha256:01"));
+    let [mut online, mut offline] = [(); 2].map(|()| BTreeMap::from([(name("web"), service("web:1"))]));
+    deploy(&pinning, &mut online, None, answer("sha256:01"));
+    let warnings = deploy(&pinning, &mut offline, None, None);
+    assert_eq!(online, offline);
+    assert_eq!(warnings, ["no registry answers for web:1; the digest of the last deploy stays"]);
+}
+
+#[test]
+fn digest_of_another_tag_is_not_kept() {
+    let (image, warnings) = pin(&running(Some("web:1@sha256:01")), "web:2", None, None);
+    assert_eq!(image, "web:2");
+    assert_eq!(warnings, ["no registry digest for web:2; each node runs the image it has under that tag"]);
+}
+
+#[test]
+fn new_service_gets_the_digest_of_its_stack_while_the_registry_is_silent() {
+    let mut services = BTreeMap::from([(name("worker"), service("web:1"))]);
+    deploy(&running(Some("web:1@sha256:01")), &mut services, None, None);
+    assert_eq!(digest(&services[&name("worker")].spec), Some("sha256:01"));
+}
+
+#[test]
+fn image_without_registry_keeps_its_specification() {
+    let mut services = BTreeMap::from([(name("web"), service("web:1")), (name("db"), service("db:1"))]);
+    let before = services.clone();
+    let warnings = deploy(&running(Some("web:1@sha256:01")), &mut services, None, Some(Resolved::Built));
+    assert_eq!(services, before);
+    assert_eq!(warnings, ["no registry digest for db:1, web:1; each node runs the image it has under that tag"]);
+}
+
+#[test]
+fn written_digest_and_policy_never_are_not_looked_up() {
+    let mut never = service("web:1");
+    if let Workload::Docker(image) = &mut never.spec.workload {
+        image.options.push(ContainerOption::NeverPull);
+    }
+    let services = BTreeMap::from([(name("web"), never), (name("db"), service("db:1@sha256:01"))]);
+    assert_eq!(running(None).lookups(&services, &BTreeMap::new()), BTreeSet::new());
+}
+
+#[test]
+fn policy_missing_keeps_what_runs() {
+    let missing = Some(PullPolicy::Missing);
+    assert_eq!(pin(&running(Some("web:1@sha256:01")), "web:1", missing, answer("sha256:02")).0, "web:1@sha256:01");
+    assert_eq!(pin(&running(Some("web:1")), "web:1", missing, answer("sha256:02")).0, "web:1");
+    assert_eq!(pin(&running(None), "web:1", missing, answer("sha256:02")).0, "web:1@sha256:02");
+}
+
+#[test]
+fn periodic_policy_follows_the_tag_once_in_each_period() {
+    let daily = Some(PullPolicy::EverySeconds(86_400));
+    let today = running(Some("web:1@sha256:01"));
+    assert_eq!(pin(&today, "web:1", daily, answer("sha256:02")), ("web:1@sha256:01".into(), Vec::new()));
+    let tomorrow = Pinning { now: Wall(2 * DAY_MS), ..today.clone() };
+    assert_eq!(pin(&tomorrow, "web:1", daily, answer("sha256:02")).0, "web:1@sha256:02");
+    assert_eq!(pin(&today, "web:1", Some(PullPolicy::EverySeconds(0)), answer("sha256:02")).0, "web:1@sha256:02");
+}
+
+#[test]
+fn local_build_counts_only_for_a_short_name_without_a_policy() {
+    let local = |image: &str, policy: Option<PullPolicy>| {
+        running(None).lookup(&name("web"), Reference::parse(image), policy.as_ref()).map(|lookup| lookup.local)
+    };
+    assert_eq!(local("shop/web", None), Some(LocalImage::IfBuilt));
+    assert_eq!(local("ghcr.io/shop/web", None), Some(LocalImage::Ignored));
+    assert_eq!(local("shop/web", Some(PullPolicy::Always)), Some(LocalImage::Ignored));
+    assert_eq!(local("shop/web", Some(PullPolicy::Missing)), Some(LocalImage::Preferred));
+}
+
+#[test]
+fn new_digest_restarts_dependents_that_ask_for_it() {
+    let after = |first: &str, restarts: bool| {
+        let mut service = service("own@sha256:00");
+        let revision = restarts.then_some(RevisionId(1));
+        service.spec.later.0.starting.after.push(Dependency { service: name(first), until: Until::Started, revision });
+        service
+    };
+    let [old, new] = ["sha256:01", "sha256:02"].map(|digest| {
+        let all =
+            [("web", service("web:1")), ("b", after("web", true)), ("a", after("b", true)), ("c", after("web", false))];
+        let mut services = all.map(|(text, service)| (name(text), service)).into();
+        deploy(&running(None), &mut services, None, answer(digest));
+        services
+    });
+    let changed: Vec<&str> = old.keys().filter(|name| old[*name] != new[*name]).map(ServiceName::as_str).collect();
+    assert_eq!(changed, ["a", "b", "web"]);
+}
