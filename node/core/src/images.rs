@@ -56,7 +56,7 @@ impl<'a> Reference<'a> {
 }
 
 /// When a deploy asks the registry for a tag's digest: `pull_policy`. `never` is part of the specification.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PullPolicy {
     /// At every deploy, even if the engine has built an image under that tag.

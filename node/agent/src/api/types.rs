@@ -40,7 +40,7 @@ pub struct DeployBody {
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
     /// When the registry is asked for each one's image, where that was said; otherwise at every deploy.
     #[serde(default)]
-    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
     /// When to answer.
     #[serde(default)]
@@ -68,7 +68,7 @@ pub struct PlanBody {
     pub policies: BTreeMap<ServiceName, RolloutPolicy>,
     /// When the registry is asked for each one's image, where that was said; otherwise at every deploy.
     #[serde(default)]
-    #[schemars(with = "BTreeMap<String, ModelObject>")]
+    #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
 }
 
