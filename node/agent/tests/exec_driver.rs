@@ -264,6 +264,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         devices: Vec::new(),
         data: BTreeSet::new(),
         peers: BTreeMap::new(),
+        default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },
         may_be_done: false,
         lease: None,

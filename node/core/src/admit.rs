@@ -10,8 +10,9 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::model::{
-    Affinity, Constraint, Dependency, DriverKind, Further, Mode, Naming, ReplicaKey, Resources, RestartCondition,
-    RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, Slot, StackName, Until, UpdateOrder, Workload,
+    Affinity, Constraint, ContainerOption, Dependency, DriverKind, Further, Mode, Naming, ReplicaKey, Resources,
+    RestartCondition, RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, Slot, StackName, Until,
+    UpdateOrder, Workload,
 };
 use dunlin_gossip::time::Duration;
 
@@ -227,7 +228,10 @@ fn shape(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<String>) {
 fn nameless(key: &ServiceKey, service: &Service, warnings: &mut Vec<String>) {
     let spec = &service.spec;
     let all_local = (0..spec.ports.len()).all(|port| spec.demand().is_local(port));
-    if !all_local || service.mode.job().is_some() {
+    // A container without a network of its own cannot publish a port.
+    let cannot_publish =
+        |option: &ContainerOption| matches!(option, ContainerOption::NetworkOf(_) | ContainerOption::NoNetwork);
+    if !all_local || service.mode.job().is_some() || spec.workload.options().iter().any(cannot_publish) {
         return;
     }
     let why = if spec.ports.is_empty() { "it publishes no port" } else { "only its own host reaches its ports" };

@@ -6,10 +6,11 @@
 
 mod bindings;
 mod digests;
+mod image_env;
 mod patience;
 mod pulls;
+mod raw;
 mod restarts;
-mod states;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -206,6 +207,7 @@ impl Engine {
             false => String::new(),
         };
         let mut body = self.body(spec, image, run, bindings);
+        image_env::drop_defaults(&docker, spec, &mut body).await?;
         self.give(spec, &mut body).await.map_err(NotStarted::Failed)?;
         self.join_peers(spec, &mut body).await.map_err(NotStarted::Failed)?;
         self.save_options(spec).await.map_err(NotStarted::Failed)?;

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, ContainerCreateResponse, Mount, MountType};
-use bollard::query_parameters::CreateContainerOptionsBuilder;
 use dunlin_core::face::StartSpec;
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use nix::errno::Errno;
@@ -39,8 +38,7 @@ impl Engine {
         mut body: ContainerCreateBody,
     ) -> Result<ContainerCreateResponse, Error> {
         let create = |body: ContainerCreateBody| {
-            let options = CreateContainerOptionsBuilder::default().name(name).build();
-            self.long_call(docker, async move |docker: Docker| docker.create_container(Some(options), body).await)
+            self.long_call(docker, async move |docker: Docker| self.create_named(&docker, name, body).await)
         };
         let own = spec.workload.options();
         let settings = DnsSettings::of(own);

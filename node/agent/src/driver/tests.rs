@@ -264,6 +264,7 @@ async fn no_job_starts_while_the_engine_does_not_say_which_run_of_it_this_is() {
         devices: Vec::new(),
         data: BTreeSet::new(),
         peers: BTreeMap::new(),
+        default_variables: BTreeSet::new(),
         stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::ZERO },
         may_be_done: true,
         lease: None,

@@ -161,6 +161,7 @@ impl Host {
             devices: Vec::new(),
             data: BTreeSet::new(),
             peers: BTreeMap::new(),
+            default_variables: BTreeSet::new(),
             stop: StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(5) },
             may_be_done: true,
             lease: None,

@@ -253,12 +253,14 @@ async fn engine_applies_runtime_scheduler_names_seccomp_and_its_socket() {
         ContainerOption::SeccompProfile(Content(profile.into())),
         ContainerOption::EngineSocket,
     ];
-    let script =
-        "cat /proc/sys/kernel/domainname; [ -S /var/run/docker.sock ] && echo socket; /bin/busybox sync || echo denied";
+    let script = "cat /proc/sys/kernel/domainname /sys/class/net/eth0/address; [ -S /var/run/docker.sock ] && echo socket; /bin/busybox sync || echo denied";
     host.run(with(host.spec(1, &image.name, script), options)).await;
     host.exit(1).await;
     let log = host.log(None).await;
-    assert!(["example.org\n", "socket\n", "denied\n"].iter().all(|line| log.contains(line)), "{log}");
+    assert!(
+        ["example.org\n", "02:42:ac:11:00:77\n", "socket\n", "denied\n"].iter().all(|line| log.contains(line)),
+        "{log}"
+    );
     let format = "{{with .HostConfig}}{{.Runtime}} {{.CPUShares}} {{.CPUPeriod}} {{.CPUQuota}} {{.UsernsMode}} \
                   {{.CgroupnsMode}} {{.DeviceCgroupRules}}{{end}}";
     assert_eq!(inspect(&host, format), "runc 512 50000 40000 host host [c 189:* rmw]");
@@ -275,4 +277,17 @@ async fn runtime_or_device_driver_that_the_engine_lacks_fails_the_start_by_name(
         let StartFailure::Other(said) = host.failure().await else { panic!("another failure") };
         assert!(said.contains("missing"), "{said}");
     }
+}
+
+#[tokio::test]
+async fn image_s_own_port_variable_wins_over_the_default_but_not_over_the_file() {
+    let test = "image_s_own_port_variable_wins_over_the_default_but_not_over_the_file";
+    let Some(image) = image(test, &["ENV PORT=3000 PORT_admin=3001"]) else { return };
+    let mut host = Host::new().await;
+    let mut spec = host.spec(1, &image.name, "echo $PORT $PORT_http $PORT_admin");
+    spec.environment.extend(["PORT", "PORT_http", "PORT_admin"].map(|name| (name.to_owned(), "80".to_owned())));
+    spec.default_variables = ["PORT", "PORT_http"].map(String::from).into();
+    host.run(spec).await;
+    host.exit(1).await;
+    assert_eq!(host.log(None).await, "3000 80 80\n");
 }

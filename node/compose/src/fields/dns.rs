@@ -3,12 +3,13 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 
 use crate::problem::Log;
 use crate::tree::Kind;
 use crate::value::{Value, quoted};
 
+const DOCKER_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 const SERVER: &str = "write an IP address, or a list of them";
 const WORD: &str = "write one word per list item, as in [corp.example] or [ndots:2]";
 
@@ -17,6 +18,8 @@ pub(super) fn servers(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<IpAddr
     let mut found = Vec::new();
     for (item, text) in items(value, SERVER, log) {
         match text.parse() {
+            // The node takes the place of Docker's own resolver.
+            Ok(DOCKER_RESOLVER) => {}
             Ok(address) => found.push(address),
             Err(_) => item.error(log, format!("{} is not an IP address", quoted(text)), SERVER),
         }

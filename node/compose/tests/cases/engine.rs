@@ -52,7 +52,7 @@ fn each_key_becomes_its_option() {
 
 #[test]
 fn default_values_make_no_revision() {
-    let defaults = "dns: []\ndns_search: ''\ncpu_shares: 0\ncpu_quota: -1\nmemswap_limit: 0\nmem_swappiness: 0\n\
+    let defaults = "dns: [127.0.0.11]\ndns_search: ''\ncpu_shares: 0\ncpu_quota: -1\nmemswap_limit: 0\nmem_swappiness: 0\n\
                     oom_kill_disable: false\npost_start: []\nblkio_config: {weight: 0}\nisolation: default\n\
                     volumes_from: []\nuse_api_socket: false";
     assert_eq!(image(defaults), image(""));

@@ -13,7 +13,7 @@ use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCon
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
 
-use super::env::{device_numbers, environment};
+use super::env::{default_variables, device_numbers, environment};
 use super::restart::Verdict;
 use super::state::{Cue, Next, next};
 use super::{AddressState, Claimed, Health, LAZY, Own};
@@ -294,6 +294,7 @@ impl Node {
             workload: spec.workload.clone(),
             labels: spec.labels().clone(),
             environment: environment(id, &own.record, spec, &self.config.header),
+            default_variables: default_variables(&own.record, spec),
             ports: own.record.ports.clone(),
             host_ips: spec.host_ips().clone(),
             address: self.config.header.service_address,

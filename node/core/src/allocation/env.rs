@@ -1,6 +1,6 @@
 //! The environment that dunlin gives to a workload, above what its author wrote.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -64,6 +64,13 @@ pub(crate) fn environment(
         }
     }
     env
+}
+
+/// The variables for ports that the author has not set. An image that has its own keeps it, as under Docker Compose.
+pub(super) fn default_variables(record: &Allocation, spec: &ServiceSpec) -> BTreeSet<String> {
+    let first = record.ports.first().map(|_| "PORT".to_string());
+    let all = first.into_iter().chain(record.ports.iter().map(|port| PortSpec::variable(&port.name)));
+    all.filter(|name| !spec.environment.contains_key(name)).collect()
 }
 
 /// The devices that a claim holds: the kind, and the number among those of its kind on the node, from 0.

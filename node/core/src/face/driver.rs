@@ -99,6 +99,8 @@ pub struct StartSpec {
     pub labels: BTreeMap<String, String>,
     /// The whole environment that dunlin gives it.
     pub environment: BTreeMap<String, String>,
+    /// The variables in `environment` that yield to an image's own.
+    pub default_variables: BTreeSet<String>,
     /// Ports, with the numbers on the node.
     pub ports: Vec<PublishedPort>,
     /// The addresses that the file names for its ports.

@@ -1,0 +1,33 @@
+//! Lets an image's own `ENV` win over the variables that dunlin sets only as defaults, such as `PORT`.
+
+use bollard::Docker;
+use bollard::models::ContainerCreateBody;
+use dunlin_core::face::{StartFailure, StartSpec};
+
+use super::{NotStarted, call, status, unanswered};
+
+/// Removes each default variable from the request that the image sets itself.
+pub(super) async fn drop_defaults(
+    docker: &Docker,
+    spec: &StartSpec,
+    body: &mut ContainerCreateBody,
+) -> Result<(), NotStarted> {
+    let Some(image) = body.image.as_deref().filter(|_| !spec.default_variables.is_empty()) else { return Ok(()) };
+    let of_image = match call(docker.inspect_image(image)).await {
+        Ok(image) => image.config.and_then(|config| config.env).unwrap_or_default(),
+        // Creating the container fails too, and the image is pulled before the next try.
+        Err(error) if status(&error) == Some(404) => return Ok(()),
+        // The engine has the image, and describes it in words that the client library does not know.
+        Err(bollard::errors::Error::JsonDataError { .. }) => return Ok(()),
+        Err(error) => return Err(NotStarted::Failed(StartFailure::Other(unanswered(&error)))),
+    };
+    let yields = |line: &str| {
+        spec.default_variables.contains(name_of(line)) && of_image.iter().any(|own| name_of(own) == name_of(line))
+    };
+    body.env.iter_mut().for_each(|lines| lines.retain(|line| !yields(line)));
+    Ok(())
+}
+
+fn name_of(line: &str) -> &str {
+    line.split_once('=').map_or(line, |(name, _)| name)
+}
