@@ -77,6 +77,9 @@ impl Node {
     }
 
     fn judge(&mut self, id: AllocId, now: Instant, wall: Wall, out: &mut Outputs) {
+        if let Some(peer) = self.owned.map.get(&id).and_then(|own| self.owned.lost_peer(own)) {
+            return self.stop(id, &alloc::format!("its peer {peer} has ended on this node"), now, out);
+        }
         match self.judgement(id, now, out) {
             Judgement::Keep => {}
             Judgement::Stop(why) => self.stop(id, &why, now, out),
@@ -104,9 +107,6 @@ impl Node {
         }
         if let Some(leaving) = &self.leaving {
             return Judgement::Stop(leaving.reason().to_string());
-        }
-        if let Some(peer) = self.owned.lost_peer(own) {
-            return Judgement::Stop(alloc::format!("its peer {peer} has ended on this node"));
         }
         let Some(force) = self.view.wanted(replica).cloned() else {
             // What is not understood here, not here as a whole, or not here yet, is no reason to stop anything.

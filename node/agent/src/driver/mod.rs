@@ -7,6 +7,7 @@
 //!
 //! Never here: decisions. What to restart, when, with which back-off, and what a failed probe means is the core's.
 
+mod adopt;
 mod arrivals;
 mod books;
 mod bridge;
@@ -40,7 +41,6 @@ mod terminal;
 mod usage;
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +49,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, StartFailure, StartSpec, Trial};
+use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, StartSpec, Trial};
 use dunlin_core::majority::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, Probe, StopPolicy};
@@ -57,6 +57,7 @@ use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use adopt::find_containers;
 use books::{Books, New};
 use container::Container;
 use docker::Engine;
@@ -91,8 +92,6 @@ const LOOK_FOR_ENGINE: Duration = Duration::from_secs(5);
 const MEASURE: Duration = Duration::from_secs(15);
 /// At each so manieth look containers that nobody claims are removed (such as could not be when they were forgotten).
 const LOOKS_PER_SWEEP: u32 = 12;
-/// How often an engine that answers is asked for what earlier agents left.
-const ADOPT_TRIES: u32 = 3;
 /// Allocations that are adopted at a time.
 const MAX_ADOPTING: usize = 32;
 /// Pieces of a log on their way to a reader that is slow.
@@ -346,41 +345,6 @@ async fn find_processes(exec: Arc<Exec>, until: tokio::time::Instant) -> Vec<Tak
     let found = tokio::task::spawn_blocking(move || scanner.scan()).await.unwrap_or_default();
     let taken = futures_util::stream::iter(found).map(|found| Runner::adopt(Arc::clone(&exec), found, until));
     taken.buffer_unordered(MAX_ADOPTING).collect().await
-}
-
-/// The last container of each allocation. If the engine is there and does not say by then, those that ran when the last
-/// agent ended count as running, and nothing runs under a lease any more.
-async fn find_containers(engine: &Engine, guards: &Guards, until: tokio::time::Instant) -> Vec<docker::Found> {
-    let listed = async {
-        while engine.is_silent() {
-            engine.look(docker::PING).await;
-        }
-        for _ in 0..ADOPT_TRIES {
-            match engine.list(None).await {
-                Ok(found) => return Ok(found),
-                Err(StartFailure::NoDriver) => break,
-                Err(failure) => tracing::warn!(?failure, "the containers of an earlier agent are not told"),
-            }
-        }
-        Err(engine.client().is_ok())
-    };
-    let is_there = match tokio::time::timeout_at(until, listed).await {
-        Ok(Ok(found)) => {
-            // By allocation and attempt: the last one stays.
-            let last: BTreeMap<AllocId, docker::Found> = found.into_iter().map(|found| (found.alloc, found)).collect();
-            return last.into_values().collect();
-        }
-        Ok(Err(is_there)) => is_there,
-        Err(_) => true,
-    };
-    // What is not adopted now is nobody's, and removed once the engine answers. Containers outlive engines: the core
-    // will hold these for gone, and another node may start them at once.
-    guards.end_all().await;
-    if !is_there {
-        return Vec::new();
-    }
-    tracing::warn!("the container engine does not list its containers: those that ran before count as running");
-    engine.load_running().await
 }
 
 /// Takes a task off the books, unless an order waits for it.

@@ -1,12 +1,12 @@
 //! What an agent is told at its start while something of what earlier agents left cannot be found out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::future::pending;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use dunlin_core::face::Exit;
+use dunlin_core::face::{Exit, StartFailure};
 use dunlin_gossip::model::{Image, ReplicaKey, Resources, ServiceKey, ServiceName, Slot, StackName, Workload};
 use dunlin_test_host::wait::until_true;
 use serde_json::{Value, json};
