@@ -19,9 +19,6 @@ const IMAGES: &str = "/project/images.yaml";
 const NOT_COMPARED: [&str; 7] =
     ["build", "container_name", "expose", "networks", "platform", "profiles", "pull_policy"];
 
-/// Keys that dunlin still refuses.
-const UNSUPPORTED: [&str; 4] = [".runtime: ", ".external: ", ".dns_search: ", ".pull_policy: "];
-
 type Facts = BTreeSet<String>;
 
 /// The folders that hold a file of this name.
@@ -337,7 +334,6 @@ fn projects_that_compose_accepts_have_same_meaning() {
         differences.extend(found.iter().map(|difference| format!("{}: {difference}", folder.display())));
         with_build += usize::from(needs_images);
     }
-    differences.retain(|difference| !UNSUPPORTED.iter().any(|key| difference.contains(key)));
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     println!("{} projects have the same meaning, {with_build} of them once their images are named", folders.len());
 }
