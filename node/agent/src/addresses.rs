@@ -14,7 +14,7 @@ use crate::api::types::{CheckRow, Verdict};
 use crate::driver::{Drivers, Publisher, listened_at};
 use crate::settings::Settings;
 use crate::start::AgentError;
-use crate::{host, setup};
+use crate::{doctor, host, setup};
 
 /// How often the host's addresses are read.
 const LOOK: Duration = Duration::from_secs(2);
@@ -47,6 +47,16 @@ fn publisher<'a>(settings: &Settings, at: IpAddr, host: &'a BTreeSet<IpAddr>) ->
 pub(crate) fn for_header(settings: &Settings, at: IpAddr) -> HeaderLater {
     let addresses = Tail(publisher(settings, at, &host::addresses()).host_addresses());
     HeaderLater { addresses, ..HeaderLater::default() }
+}
+
+/// The line of `dunlin doctor` about the node's address. `now` is the address that a new agent would choose.
+pub(crate) fn check_address(settings: &Settings, at: IpAddr, now: IpAddr) -> CheckRow {
+    let row = doctor::address(at, now);
+    if at != now || host::has_address(at) || listened_at(at, settings.bind.ip()) != at {
+        return row;
+    }
+    let remedy = "bring the address back, or correct --advertise and restart the agent".to_owned();
+    CheckRow { verdict: Verdict::Fail, seen: format!("names lead to {at}, which no interface has"), remedy, ..row }
 }
 
 /// The line of `dunlin doctor` about where ports are published.
@@ -110,4 +120,22 @@ async fn find_successor(settings: &Settings, bound: SocketAddr, at: IpAddr, besi
     let first = beside.iter().copied().find(is_alike)?;
     let chosen = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(first)).await.ip();
     Some(chosen).filter(|chosen| is_alike(chosen) && beside.contains(chosen))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn doctor_fails_for_an_advertised_address_that_the_host_lacks_unless_bind_names_another() {
+        let verdict = |bind: &str, at: &str| {
+            let settings = Settings { bind: bind.parse().unwrap(), ..Settings::of_test(Path::new("none")) };
+            check_address(&settings, at.parse().unwrap(), at.parse().unwrap()).verdict
+        };
+        assert_eq!(verdict("0.0.0.0:7400", "100.127.254.253"), Verdict::Fail);
+        assert_eq!(verdict("127.0.0.1:7400", "100.127.254.253"), Verdict::Ok);
+        assert_eq!(verdict("0.0.0.0:7400", "127.0.0.1"), Verdict::Ok);
+    }
 }

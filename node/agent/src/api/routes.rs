@@ -134,7 +134,7 @@ async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
     doctor::add_free_space(&mut checks, &settings.data_dir).await;
     let at = context.at.ip();
     let now = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(at)).await;
-    checks.push(doctor::address(at, now.ip()));
+    checks.push(addresses::check_address(settings, at, now.ip()));
     checks.push(addresses::check_publishing(settings, at));
     checks.push(doctor::dns(&dns, &zone).await);
     let text = tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default();
