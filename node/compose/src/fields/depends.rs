@@ -276,7 +276,7 @@ fn check(next: &Awaited<'_>, service: &Service, log: &mut Log<'_>) {
         let remedy = "write deploy.mode: global-job there, or condition: service_started here";
         log.error(condition.mark, &condition.path, what, remedy);
     } else if *until == Until::Healthy && service.spec.health.is_none() {
-        let what = format!("{name} has no health check in the file, and counts as healthy as soon as it runs");
+        let what = format!("{name} has no health check in the file, and counts as healthy once it has run for 1 s");
         log.warn(condition.mark, &condition.path, what, "add a 'healthcheck' to it: one of its image does not count");
     }
 }

@@ -106,7 +106,7 @@ impl Node {
         let address = self.config.header.service_address;
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(spec) = own.spec() else { return };
-        let is_well = own.record.phase == Phase::Healthy || spec.health.is_none();
+        let is_well = own.record.phase == Phase::Healthy || (spec.health.is_none() && own.uptime.due().is_none());
         let (state, detail) = match own.find_stale(id, spec, report) {
             Some(Stale::Moved) => (AddressState::Restarting, format!("restarts to listen at {address}")),
             Some(Stale::TooOpen) => {

@@ -72,7 +72,7 @@ impl Node {
             own.health = Some(Health::begin(now, false));
             self.touched(id, now, false);
         } else {
-            own.ready(now);
+            own.begin_unchecked(now);
             self.touched(id, now, true);
         }
         self.starts_after_all(id, now);
@@ -132,6 +132,7 @@ impl Node {
         }
         // What was told to end was not done, however orderly it went: it counts as ended by SIGTERM.
         let exit = if own.killing && exit.is_success() { Exit::Signal(15) } else { exit };
+        own.uptime.end(now);
         let (ran, well) = (now.since(own.started), own.well);
         let policy = own.service.as_ref().map(|s| s.spec.restart.clone());
         let verdict = policy.map_or(Verdict::Exhausted, |policy| own.restarts.ended(&policy, exit, ran, well));
@@ -194,6 +195,7 @@ impl Node {
         }
         self.job_overdue(id, now, out);
         self.fetch_timer(id, now, wall);
+        self.check_uptime(id, now);
         self.try_start(id, now, out);
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         if let Some(token) = own.health.as_ref().and_then(|h| h.overdue(now)) {

@@ -20,6 +20,7 @@ mod shed;
 pub(crate) mod state;
 mod stray;
 mod stuck;
+mod uptime;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub(crate) use probe::Health;
 pub(crate) use reach::Listening;
 pub(crate) use restart::{Restarts, Verdict};
 use stray::Stray;
+use uptime::Uptime;
 
 /// So many own allocations are looked through sooner than the view finds a replica among all that the flock runs.
 const FEW: usize = 8;
@@ -83,7 +85,8 @@ pub(crate) struct Own {
     pub(crate) attempt: u32,
     pub(crate) start_at: Instant,
     pub(crate) started: Instant,
-    /// True if it was ready in this run.
+    uptime: Uptime,
+    /// True if this run has passed its health check, or has none.
     pub(crate) well: bool,
     /// When this agent saw it ready first.
     pub(crate) ready_at: Option<Instant>,
@@ -133,6 +136,7 @@ impl Own {
             attempt: 0,
             start_at: now,
             started: now,
+            uptime: Uptime::default(),
             well: false,
             ready_at: None,
             was_ready: false,
@@ -157,10 +161,12 @@ impl Own {
         }
     }
 
-    /// It runs and was found so: its checks go on, and without any it is ready. Of a service that is not known here neither is.
+    /// Resumes the readiness checks of an adopted run. Does nothing if its service is not known here.
     pub(crate) fn begin_checks(&mut self, now: Instant) {
         if self.spec().is_some_and(|spec| spec.health.is_some()) {
             self.health = Some(Health::begin(now, self.record.ready));
+        } else if self.service.is_some() && !self.record.ready {
+            self.begin_unchecked(now);
         } else if self.service.is_some() {
             self.ready_at.get_or_insert(now);
             self.record.ready = self.address == AddressState::Usable;
@@ -223,7 +229,9 @@ impl Own {
                 earliest(start, self.expires.filter(|_| !self.overdue && self.attempt > 0))
             }
             Phase::Starting | Phase::Stopping => self.resend,
-            Phase::Running | Phase::Healthy => earliest(earliest(looks, self.resend), expires),
+            Phase::Running | Phase::Healthy => {
+                earliest(earliest(looks, self.resend), earliest(expires, self.uptime.due()))
+            }
             Phase::Unhealthy => {
                 let restart = self.unhealthy_since.map(|at| at + self.patience()).filter(|_| !self.killing);
                 earliest(earliest(looks, restart), earliest(self.resend, expires))

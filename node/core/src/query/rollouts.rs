@@ -158,7 +158,7 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
     }
 }
 
-/// Which replica was ready at the revision in force and is not any more, or has failed it for good, and why, if there is one.
+/// Names a replica of the revision in force that has crashed, turned unhealthy or failed for good, with the reason.
 fn fallen(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
     let view = node.view();
     if force.service.mode.job().is_some() {
@@ -166,14 +166,17 @@ fn fallen(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
     }
     let mut claims = view.of_service(key).filter(|(at, _, alloc)| alloc.revision == force.revision && view.stands(*at));
     let (_, _, down) = claims.find(|(_, _, alloc)| {
-        alloc.phase == Phase::Failed || (alloc.ready_once && !alloc.ready && alloc.phase.is_live())
+        let has_fallen = alloc.ready_once || alloc.restarts > 0;
+        alloc.phase == Phase::Failed || (has_fallen && !alloc.ready && alloc.phase.is_live())
     })?;
     let (replica, why) = (replica_text(node, &down.replica), &down.detail);
     Some(if down.phase == Phase::Failed {
         let remedy = alloc::format!("deploy a better one, or start all anew: dunlin restart {key}");
         alloc::format!("{replica} failed and is not started again: {why}; {remedy}")
-    } else {
+    } else if down.ready_once {
         alloc::format!("{replica} was ready and is not any more: {why}")
+    } else {
+        alloc::format!("{replica} ended before it was ready: {why}")
     })
 }
 

@@ -95,8 +95,10 @@ impl View {
             _ if alloc.phase == Phase::Exited => true,
             Until::Started => {
                 let runs = matches!(alloc.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
+                // Without a health check readiness is a second away, and only then does the service's name resolve.
+                let is_about_to_be_ready = force.service.spec.health.is_none() && !alloc.ready && alloc.restarts == 0;
                 // What has ended badly for good had started.
-                (runs && self.stands(node)) || alloc.phase == Phase::Failed
+                (runs && !is_about_to_be_ready && self.stands(node)) || alloc.phase == Phase::Failed
             }
             Until::Healthy | Until::Finished => alloc.ready && self.stands(node),
         };
@@ -184,9 +186,10 @@ pub(crate) mod tests {
 
     use dunlin_gossip::face::MemberState;
     use dunlin_gossip::model::{
-        Behind, Epoch, Later, Mode, RefusalReason, Service, ServiceName, ServiceSpec, Starting, Tail, Workload,
+        Behind, Epoch, HealthCheck, Later, Mode, Probe, RefusalReason, Service, ServiceName, ServiceSpec, Starting,
+        Tail, Workload,
     };
-    use dunlin_gossip::time::{Instant, Wall};
+    use dunlin_gossip::time::{Duration, Instant, Wall};
 
     use super::*;
     use crate::claim;
@@ -207,7 +210,9 @@ pub(crate) mod tests {
         let first = |(name, until): &(&str, Until)| Dependency { service: named(name), until: *until, revision: None };
         let starting = Tail(Starting { after: after.iter().map(first).collect(), ..Starting::default() });
         let later = Behind(Later { starting, ..Later::default() });
-        let spec = ServiceSpec { later, ..ServiceSpec::bare(Workload::program(program)) };
+        let (probe, second) = (Probe::Command(Vec::new()), Duration::from_secs(1));
+        let health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
+        let spec = ServiceSpec { later, health, ..ServiceSpec::bare(Workload::program(program)) };
         let before = view.services().get(&key(name)).map(|force| force.revision);
         view.suppose(&key(name), Some(Service { mode: Mode::Replicated(2), spec }));
         view.note_follower(&key(name), before);

@@ -17,6 +17,7 @@ mod orders;
 mod peers;
 mod placing;
 mod ports;
+mod readiness;
 mod removal;
 mod restarts;
 mod rollouts;

@@ -1,0 +1,65 @@
+//! Readiness without a health check: a replica is ready once it has run for [`MIN_UPTIME`].
+//!
+//! The wait catches a program that exits right after its start. A replica that was ready at its revision before skips
+//! it, so a failover or a restart after a crash costs no extra time. A job never waits: its exit code judges it.
+
+use dunlin_gossip::model::{AllocId, Phase};
+use dunlin_gossip::time::{Duration, Instant};
+
+use super::Own;
+use crate::engine::Node;
+
+/// A guess: a program that rejects its configuration exits sooner, and each slot of a rollout can afford this long.
+pub(super) const MIN_UPTIME: Duration = Duration::from_secs(1);
+
+/// Whether the runs of an allocation last for [`MIN_UPTIME`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Uptime {
+    /// When the current run will have lasted long enough; none if it was adopted as ready.
+    reached_at: Option<Instant>,
+    /// True while readiness waits for `reached_at`.
+    is_awaited: bool,
+    /// True if the last run ended sooner.
+    was_short: bool,
+}
+
+impl Uptime {
+    /// When the current run becomes ready, if it waits for that.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.reached_at.filter(|_| self.is_awaited)
+    }
+
+    /// Records the end of the current run.
+    pub(super) fn end(&mut self, now: Instant) {
+        *self = Self { was_short: self.reached_at.is_some_and(|at| now < at), ..Self::default() };
+    }
+}
+
+impl Own {
+    /// Makes a run without a health check ready, now or after [`MIN_UPTIME`].
+    pub(super) fn begin_unchecked(&mut self, now: Instant) {
+        let is_proven = (self.was_ready || self.record.ready_once) && !self.uptime.was_short;
+        self.uptime.reached_at = Some(now + MIN_UPTIME);
+        self.uptime.is_awaited = !is_proven && self.job().is_none();
+        // No check has failed, so the first restart is immediate even if this run ends before it is ready.
+        self.well = true;
+        if !self.uptime.is_awaited {
+            self.ready(now);
+        }
+    }
+}
+
+impl Node {
+    /// Makes an allocation ready if it has waited for [`MIN_UPTIME`].
+    pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if own.uptime.due().is_none_or(|at| at > now) {
+            return;
+        }
+        own.uptime.is_awaited = false;
+        if own.record.phase == Phase::Running && !own.killing {
+            own.ready(now);
+            self.touched(id, now, true);
+        }
+    }
+}
