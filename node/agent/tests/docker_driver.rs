@@ -5,6 +5,8 @@
 mod digests;
 #[path = "docker_driver/engine.rs"]
 mod engine;
+#[path = "docker_driver/failures.rs"]
+mod failures;
 #[path = "docker_driver/given.rs"]
 mod given;
 #[path = "docker_driver/host.rs"]

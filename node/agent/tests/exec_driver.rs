@@ -538,7 +538,7 @@ async fn probes_run_inside() {
     host.run(1, "touch here; echo ready; while :; do sleep 0.01; done").await;
     host.log_has("ready").await;
     assert_eq!(host.probe(1, "test -e here && test $GREETING = hello", PATIENCE).await, ProbeOutcome::Passed);
-    let sad = ProbeOutcome::Failed("health check exited with code 2: not well".into());
+    let sad = ProbeOutcome::Failed("the command exited with code 2: not well".into());
     assert_eq!(host.probe(2, "echo fine; echo not well >&2; exit 2", PATIENCE).await, sad);
     let slow = host.probe(3, "echo $$ > pid; sleep 60", Duration::from_millis(200)).await;
     assert!(matches!(&slow, ProbeOutcome::Failed(text) if text.contains("no answer within")), "{slow:?}");
@@ -624,7 +624,7 @@ async fn limits_are_enforced() {
         host.exit(1).await;
         return;
     }
-    assert_eq!(host.exit(1).await, Exit::Signal(9), "{}", host.log(None).await);
+    assert_eq!(host.exit(1).await, Exit::OutOfMemory, "{}", host.log(None).await);
 }
 
 async fn a_keeper_is_small() {

@@ -339,6 +339,7 @@ impl Own {
             Exit::Code(code) => self.code = Some(code),
             // As shells tell it.
             Exit::Signal(signal) => self.code = Some(signal.saturating_add(128)),
+            Exit::OutOfMemory => self.code = Some(128 + 9),
             Exit::Lost => {}
         }
         match verdict {

@@ -213,6 +213,15 @@ pub(crate) fn is_populated(groups: &[PathBuf]) -> bool {
     groups.iter().any(|group| !members(group).is_empty())
 }
 
+/// True if the kernel has killed a process of these groups for lack of memory.
+#[must_use]
+pub(crate) fn has_oom_kill(groups: &[PathBuf]) -> bool {
+    // Versions 2 and 1 have the same counter in different files.
+    let files = groups.iter().flat_map(|group| ["memory.events", "memory.oom_control"].map(|name| group.join(name)));
+    let counts_kill = |line: &str| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0");
+    files.filter_map(|file| fs::read_to_string(file).ok()).any(|text| text.lines().any(counts_kill))
+}
+
 /// Removes empty groups, and the directories above them that this leaves empty.
 pub(crate) fn remove(groups: &[PathBuf]) {
     for group in groups {

@@ -393,6 +393,9 @@ impl Container {
         let Some(mut live) = self.live.take() else { return };
         let exit = match exit.is_success() && live.may_be_done && live.stop.is_none() {
             true => self.sure(&live.id).await,
+            false if exit.is_kill() && live.stop.is_none() && self.is_out_of_memory(&live.id).await => {
+                Exit::OutOfMemory
+            }
             false => exit,
         };
         self.last = Some((live.attempt, exit));
@@ -401,6 +404,11 @@ impl Container {
         if let Some(lease) = &mut live.lease {
             lease.over().await;
         }
+    }
+
+    /// True if the engine says in time that the kernel killed a container for lack of memory.
+    async fn is_out_of_memory(&self, id: &str) -> bool {
+        matches!(timeout(END_TOLD, self.engine.ended(id)).await, Ok(Ok(Some(Exit::OutOfMemory))))
     }
 
     /// How a container ended that has code 0 though nobody here told it to end. Its engine may have, as it went down:

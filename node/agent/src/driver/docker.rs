@@ -387,6 +387,8 @@ impl Engine {
                     _ if never_ran => Exit::Lost,
                     _ => state.exit_code.map_or(Exit::Lost, exit),
                 };
+                // The flag is also set if the main process outlived the kill of a child.
+                let exit = if state.oom_killed == Some(true) && exit.is_kill() { Exit::OutOfMemory } else { exit };
                 let labels = container.config.and_then(|config| config.labels).unwrap_or_default();
                 let run = labels.get(&format!("{LABEL}engine")).filter(|run| exit.is_success() && !run.is_empty());
                 let Some(run) = run else { return Ok(Some(exit)) };

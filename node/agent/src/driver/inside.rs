@@ -58,7 +58,7 @@ impl Engine {
         let engine = Arc::clone(self);
         // A task of its own: what takes too long is killed also if nobody waits for that any more.
         let tried = tokio::spawn(async move {
-            match timeout(patience, engine.run(&made.id, "health check")).await {
+            match timeout(patience, engine.run(&made.id, "the command")).await {
                 Ok(ended) => ended,
                 Err(_) => {
                     engine.kill_inside(&made.id, &container).await;

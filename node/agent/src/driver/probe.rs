@@ -197,7 +197,7 @@ pub(super) fn beside(argv: &[String], found: &Found, mounts: Option<&File>) -> R
 
 /// How a command ended that found something wrong, with its last words. Unnamed it would read as the workload's end.
 pub(super) fn failed(how: &str, said: &[u8]) -> String {
-    with_last_line(&format!("health check {how}"), said)
+    with_last_line(&format!("the command {how}"), said)
 }
 
 /// A message about a command, followed by the last line of that command's output.
@@ -344,8 +344,8 @@ mod tests {
 
     #[test]
     fn a_failed_command_is_told_from_a_workload_that_ended() {
-        assert_eq!(failed("exited with code 3", b"fine\n not well \n\n"), "health check exited with code 3: not well");
-        assert_eq!(failed("exited with code 3", b"\n"), "health check exited with code 3");
+        assert_eq!(failed("exited with code 3", b"fine\n not well \n\n"), "the command exited with code 3: not well");
+        assert_eq!(failed("exited with code 3", b"\n"), "the command exited with code 3");
     }
 
     #[tokio::test]

@@ -355,6 +355,7 @@ impl Runner {
 
     async fn ended(&mut self, exit: Exit) {
         let Some(live) = self.live.take() else { return };
+        let exit = if exit.is_kill() { read_cause(live.dir).await.unwrap_or(exit) } else { exit };
         self.last = Some((live.attempt, exit));
         self.exec.tell(DriverEvent::Exited { alloc: self.alloc, attempt: live.attempt, exit }).await;
     }
@@ -384,10 +385,15 @@ impl Runner {
     }
 }
 
+/// The end of an attempt by its exit record, which knows more than the keeper's message.
+async fn read_cause(dir: PathBuf) -> Option<Exit> {
+    blocking(move || record::read::<Ended>(&dir, EXIT)).await.ok()?.map(|ended| ended.cause())
+}
+
 /// How an attempt without a keeper ended; ends what it left running. Waits for that: for a thread that may block.
 fn end_left(alloc: AllocId, dir: &Path) -> std::io::Result<Exit> {
-    if let Some(Ended { exit, .. }) = record::read(dir, EXIT)? {
-        return Ok(exit);
+    if let Some(ended) = record::read::<Ended>(dir, EXIT)? {
+        return Ok(ended.cause());
     }
     let groups = record::read::<KeepSpec>(dir, SPEC)?.map(|spec| spec.cgroups).unwrap_or_default();
     let started: Option<Started> = record::read(dir, STARTED)?;
@@ -396,7 +402,7 @@ fn end_left(alloc: AllocId, dir: &Path) -> std::io::Result<Exit> {
         tracing::error!(%alloc, "its keeper is gone and what it ran does not end though it was killed: still trying");
     }
     cgroup::remove(&groups);
-    record::write(dir, EXIT, &Ended { version: 1, exit: Exit::Lost, failed: None })?;
+    record::write(dir, EXIT, &Ended { version: 1, exit: Exit::Lost, failed: None, oom_killed: false })?;
     Ok(Exit::Lost)
 }
 

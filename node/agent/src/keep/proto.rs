@@ -155,6 +155,7 @@ impl Word for Say {
                 let (how, value) = match exit {
                     Exit::Code(code) => (0, *code),
                     Exit::Signal(signal) => (1, *signal),
+                    Exit::OutOfMemory => (1, libc::SIGKILL),
                     Exit::Lost => (2, 0),
                 };
                 let mut body = vec![how];

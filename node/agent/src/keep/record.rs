@@ -132,6 +132,16 @@ pub(crate) struct Ended {
     pub(crate) exit: Exit,
     /// Why it was never started, if so.
     pub(crate) failed: Option<String>,
+    /// True if the kernel killed a process of this run for lack of memory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) oom_killed: bool,
+}
+
+impl Ended {
+    /// How the run ended. A main process that outlived the kill of a child did not end for lack of memory.
+    pub(crate) const fn cause(&self) -> Exit {
+        if self.oom_killed && self.exit.is_kill() { Exit::OutOfMemory } else { self.exit }
+    }
 }
 
 /// The boot of this host.
@@ -237,7 +247,7 @@ mod tests {
     fn records_are_whole_private_and_tolerant_of_later_fields() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read::<Ended>(dir.path(), EXIT).unwrap(), None);
-        let ended = Ended { version: 1, exit: Exit::Code(3), failed: None };
+        let ended = Ended { version: 1, exit: Exit::Code(3), failed: None, oom_killed: false };
         write(dir.path(), EXIT, &ended).unwrap();
         assert_eq!(read(dir.path(), EXIT).unwrap(), Some(ended.clone()));
         let mode = fs::metadata(dir.path().join(EXIT)).unwrap().permissions().mode();

@@ -133,7 +133,7 @@ pub(super) fn run(dir: &Path) -> io::Result<()> {
         Err(failure) => {
             log.note(&failure);
             cgroup::remove(&spec.cgroups);
-            let ended = Ended { version: 1, exit: Exit::Lost, failed: Some(failure.clone()) };
+            let ended = Ended { version: 1, exit: Exit::Lost, failed: Some(failure.clone()), oom_killed: false };
             let written = record::write(here, EXIT, &ended);
             // Last: who hears this may start the next attempt.
             control.tell(&Say::Failed(failure));
@@ -423,8 +423,9 @@ impl Keeper {
         if self.executioner.as_ref().is_some_and(Executioner::is_over) {
             self.log.note("its lease is over: it was killed, since too few voters were heard in time");
         }
+        let oom_killed = cgroup::has_oom_kill(&self.spec.cgroups);
         cgroup::remove(&self.spec.cgroups);
-        let written = record::write(here, EXIT, &Ended { version: 1, exit, failed: None });
+        let written = record::write(here, EXIT, &Ended { version: 1, exit, failed: None, oom_killed });
         // A full disk shall not keep the news from an agent that listens.
         self.control.tell(&Say::Exited(exit));
         written

@@ -220,7 +220,7 @@ async fn a_command_inside_says_how_it_is() {
     host.log_has("ready").await;
     assert_eq!(host.probe("test -f /tmp/well", PATIENCE).await, ProbeOutcome::Passed);
     let failed = host.probe("echo no such luck; exit 3", PATIENCE).await;
-    assert_eq!(failed, ProbeOutcome::Failed("health check exited with code 3: no such luck".into()));
+    assert_eq!(failed, ProbeOutcome::Failed("the command exited with code 3: no such luck".into()));
     let late = host.probe("sleep 1000 || exit 1", Duration::from_millis(800)).await;
     assert!(matches!(&late, ProbeOutcome::Failed(why) if why == "no answer within 800ms"), "{late:?}");
     // The next command sees that nothing of it is left.

@@ -6,6 +6,7 @@ use dunlin_gossip::model::{AllocId, Phase};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::drive::shorten;
+use super::ending::describe_failed_checks;
 use super::probe::Opinion;
 use super::state::Cue;
 use crate::engine::Node;
@@ -19,6 +20,7 @@ impl Node {
         let start_interval = own.spec().and_then(|spec| spec.workload.start_interval());
         let Some(health) = own.health.as_mut() else { return };
         let opinion = health.answer(token, *outcome == ProbeOutcome::Passed, (check, start_interval), now);
+        let retries = check.retries;
         match opinion {
             Opinion::Same => {}
             Opinion::Healthy => {
@@ -32,7 +34,7 @@ impl Node {
                 if own.step(Cue::Fail) {
                     own.record.ready = false;
                     if let ProbeOutcome::Failed(why) = outcome {
-                        own.record.detail = shorten(why);
+                        own.record.detail = shorten(&describe_failed_checks(retries, why));
                     }
                     own.unhealthy_since = Some(now);
                     let text = own.record.detail.clone();

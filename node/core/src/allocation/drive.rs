@@ -141,8 +141,7 @@ impl Node {
         let is_restarted = own.killing && matches!(verdict, Verdict::Again(_));
         // Who has it next is to know that it was ready once.
         let never_ready = !own.record.ready_once && !own.was_ready;
-        let late = own.late_text();
-        own.run_over(late + &exit_text(exit));
+        own.run_over(own.describe_end(exit));
         let text = own.record.detail.clone();
         let replica = own.record.replica.clone();
         if verdict != Verdict::Final(true) && !is_restarted {
@@ -413,14 +412,6 @@ impl Own {
         self.record.detail = detail;
         (self.health, self.unhealthy_since, self.resend) = (None, None, None);
         (self.killing, self.well, self.address) = (false, false, AddressState::Usable);
-    }
-}
-
-fn exit_text(exit: Exit) -> String {
-    match exit {
-        Exit::Code(code) => alloc::format!("exited with code {code}"),
-        Exit::Signal(signal) => alloc::format!("ended by signal {signal}"),
-        Exit::Lost => "ended while nobody watched".to_string(),
     }
 }
 

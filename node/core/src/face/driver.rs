@@ -137,6 +137,8 @@ pub enum Exit {
     Signal(i32),
     /// Nobody knows: the host or its keeper went down with it.
     Lost,
+    /// The kernel killed it for lack of memory. Keepers write this as SIGKILL and a flag, which older agents can read.
+    OutOfMemory,
 }
 
 impl Exit {
@@ -144,6 +146,12 @@ impl Exit {
     #[must_use]
     pub const fn is_success(self) -> bool {
         matches!(self, Self::Code(0))
+    }
+
+    /// True for an end by SIGKILL, also as a shell or a container engine reports it.
+    #[must_use]
+    pub const fn is_kill(self) -> bool {
+        matches!(self, Self::Signal(9) | Self::Code(137))
     }
 }
 

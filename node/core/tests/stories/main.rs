@@ -7,6 +7,7 @@ mod conflicts;
 mod crons;
 mod depending;
 mod deploys;
+mod failures;
 mod fetches;
 mod flock;
 mod holddown;

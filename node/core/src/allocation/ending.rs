@@ -1,0 +1,35 @@
+//! Tells people why a run ended.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use dunlin_gossip::model::Phase;
+
+use super::Own;
+use crate::face::Exit;
+use crate::query::miss::bytes;
+
+impl Own {
+    /// Why the current run ended. If this node stopped it for its health, the cause replaces the signal.
+    pub(super) fn describe_end(&self, exit: Exit) -> String {
+        if self.killing && !self.overdue && self.record.phase == Phase::Unhealthy {
+            return format!("stopped by dunlin: {}", self.record.detail);
+        }
+        let how = match (exit, self.spec().map_or(0, |spec| spec.limits.memory_bytes)) {
+            (Exit::Code(code), _) => format!("exited with code {code}"),
+            (Exit::Signal(signal), _) => format!("ended by signal {signal}"),
+            (Exit::Lost, _) => "ended while nobody watched".to_string(),
+            (Exit::OutOfMemory, 0) => "out of memory (no limit of its own)".to_string(),
+            (Exit::OutOfMemory, limit) => format!("out of memory (limit {})", bytes(limit)),
+        };
+        self.late_text() + &how
+    }
+}
+
+/// Why a replica is unhealthy, from the number of failed checks and the result of the last one.
+pub(super) fn describe_failed_checks(count: u32, last: &str) -> String {
+    match count {
+        0 | 1 => format!("health check failed: {last}"),
+        _ => format!("health check failed {count} times: {last}"),
+    }
+}
