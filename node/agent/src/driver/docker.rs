@@ -31,6 +31,7 @@ use dunlin_core::face::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, Image, Logging, StackName, Workload};
 use futures_util::{Stream, StreamExt};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub(crate) use digests::LOOKUP;
@@ -66,6 +67,8 @@ pub(super) struct Engine {
     pub(super) resolvers: Arc<Resolvers>,
     pub(super) place: Place,
     pub(super) fresh: Mutex<volumes::Fresh>,
+    /// Bounds the health checks that run inside containers at a time.
+    pub(super) checks: Semaphore,
 }
 
 /// What the last look at it showed.
@@ -137,7 +140,8 @@ impl Engine {
             tracing::warn!(host, "DOCKER_HOST names no unix socket: containers do not run on this node");
         }
         let (seen, pulls, fresh) = (Mutex::default(), Pulls::new(), Mutex::default());
-        Self { cluster, node, host, seen, pulls, publish_on, gpus, resolvers, place, fresh }
+        let checks = Semaphore::new(super::MAX_PROBES);
+        Self { cluster, node, host, seen, pulls, publish_on, gpus, resolvers, place, fresh, checks }
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {

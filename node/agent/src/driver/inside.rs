@@ -11,16 +11,17 @@ use bollard::errors::Error;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
 use bollard::query_parameters::StatsOptionsBuilder;
+use dunlin_core::face::EXEC_START_PATIENCE;
 use dunlin_gossip::model::AllocId;
 use futures_util::{Stream, StreamExt};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::docker::{Engine, State, call, unanswered};
-use super::probe;
 use super::session::{self, Client, GONE, Input};
 use super::usage::Seen;
+use super::{AROUND_PROBE, probe};
 use crate::api::session::{ExecBody, Frame, Size};
 
 /// What is kept of a command's output, to say what went wrong.
@@ -28,6 +29,8 @@ const MAX_OUTPUT: usize = 4_096;
 /// Between two looks at whether a command whose output has ended has ended itself: at first, and at most.
 const LOOK: Duration = Duration::from_millis(20);
 const LAST_LOOK: Duration = Duration::from_secs(1);
+/// Before the first look at whether a health check has started. Most have ended by then, which saves the call.
+const FIRST_START_LOOK: Duration = Duration::from_millis(200);
 /// The exit code of what was killed.
 const KILLED: i64 = 137;
 /// Docker cannot turn detaching off: it holds back the sequence's first key until the next one comes, and the default
@@ -39,34 +42,47 @@ pub(super) const SILENT: &str = "the container engine does not answer";
 type Said = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 
 impl Engine {
-    /// Runs a program inside the container of an allocation; one that takes longer is killed.
-    pub(super) async fn try_inside(
-        self: &Arc<Self>,
-        alloc: AllocId,
-        argv: &[String],
-        patience: Duration,
-    ) -> Result<(), String> {
-        let container = self.running(alloc).await?.ok_or("its container does not run")?;
+    /// Runs the command of a health check inside the container of an allocation, and kills it after `patience`. That
+    /// time counts from the command's start: a slow engine says nothing about the container's health.
+    pub(super) async fn check_inside(&self, alloc: AllocId, argv: &[String], patience: Duration) -> Result<(), String> {
+        let start_by = Instant::now() + EXEC_START_PATIENCE;
+        let not_started = || format!("the container engine did not start the command within {EXEC_START_PATIENCE:?}");
         let docker = self.client().map_err(|_| SILENT)?;
-        let config = ExecConfig {
-            attach_stdout: Some(true),
-            attach_stderr: Some(true),
-            cmd: Some(argv.to_vec()),
-            ..ExecConfig::default()
+        let create = async {
+            let turn = self.checks.acquire().await;
+            let container = self.running(alloc).await?.ok_or("its container does not run")?;
+            let config = ExecConfig {
+                attach_stdout: Some(true),
+                attach_stderr: Some(true),
+                cmd: Some(argv.to_vec()),
+                ..ExecConfig::default()
+            };
+            let made = docker.create_exec(&container, config).await.map_err(|error| unanswered(&error))?;
+            Ok::<_, String>((turn, container, made.id))
         };
-        let made = call(docker.create_exec(&container, config)).await.map_err(|error| unanswered(&error))?;
-        let engine = Arc::clone(self);
-        // A task of its own: what takes too long is killed also if nobody waits for that any more.
-        let tried = tokio::spawn(async move {
-            match timeout(patience, engine.run(&made.id, "the command")).await {
-                Ok(ended) => ended,
-                Err(_) => {
-                    engine.kill_inside(&made.id, &container).await;
-                    Err(format!("no answer within {patience:?}"))
-                }
+        let (_turn, container, exec) = timeout_at(start_by, create).await.map_err(|_| not_started())??;
+        let too_late = async {
+            if timeout_at(start_by, wait_for_start(&docker, &exec)).await.is_err() {
+                return not_started();
             }
-        });
-        tried.await.unwrap_or_else(|error| Err(error.to_string()))
+            sleep(patience).await;
+            format!("no answer within {patience:?}")
+        };
+        let mut run = std::pin::pin!(self.run(&exec, "the command"));
+        let why = tokio::select! {
+            ended = &mut run => return ended,
+            why = too_late => why,
+        };
+        // The command may have ended in time, and only the engine is late with the news.
+        let last_look = async {
+            let state = docker.inspect_exec(&exec).await.ok()?;
+            if state.running == Some(false) && state.exit_code.is_some() {
+                return Some(run.await);
+            }
+            self.kill_inside(&exec, &container).await;
+            None
+        };
+        timeout_at(start_by + patience + AROUND_PROBE, last_look).await.ok().flatten().unwrap_or(Err(why))
     }
 
     /// The container of an allocation that runs.
@@ -167,6 +183,19 @@ impl Engine {
     }
 }
 
+/// Returns once a command has a process, or has ended. The engine answers the request to start it before that.
+async fn wait_for_start(docker: &Docker, exec: &str) {
+    let mut pause = FIRST_START_LOOK;
+    loop {
+        sleep(pause).await;
+        let state = docker.inspect_exec(exec).await.unwrap_or_default();
+        if state.pid.is_some_and(|pid| pid > 0) || (state.running == Some(false) && state.exit_code.is_some()) {
+            return;
+        }
+        pause = (pause * 2).min(LAST_LOOK);
+    }
+}
+
 /// The exit code of a command, once it has ended.
 async fn code(docker: &Docker, exec: &str) -> Result<i64, String> {
     let mut pause = LOOK;
@@ -175,7 +204,7 @@ async fn code(docker: &Docker, exec: &str) -> Result<i64, String> {
         if let (Some(false), Some(code)) = (state.running, state.exit_code) {
             return Ok(code);
         }
-        tokio::time::sleep(pause).await;
+        sleep(pause).await;
         pause = (pause * 2).min(LAST_LOOK);
     }
 }

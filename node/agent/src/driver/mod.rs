@@ -448,16 +448,16 @@ impl Shared {
         mut target: probe::Target,
         patience: Duration,
     ) -> ProbeOutcome {
+        let kind = self.books().kind(alloc);
+        if let (Probe::Command(argv), Some(DriverKind::Docker)) = (probe, kind) {
+            let tried = self.engine.check_inside(alloc, argv, patience).await;
+            return tried.map_or_else(|why| ProbeOutcome::Failed(probe::one_line(&why)), |()| ProbeOutcome::Passed);
+        }
         let tried = tokio::time::timeout(patience.saturating_add(AROUND_PROBE), async {
             let _turn = match probe {
                 Probe::Command(_) => Some(self.probes.acquire().await),
                 Probe::Http { .. } | Probe::Tcp { .. } => None,
             };
-            let kind = self.books().kind(alloc);
-            if let (Probe::Command(argv), Some(DriverKind::Docker)) = (probe, kind) {
-                let tried = self.engine.try_inside(alloc, argv, patience).await;
-                return tried.map_or_else(|why| ProbeOutcome::Failed(probe::one_line(&why)), |()| ProbeOutcome::Passed);
-            }
             if matches!(probe, Probe::Command(_)) {
                 let place = self.exec.place.clone();
                 let look = move || {

@@ -1,8 +1,11 @@
 //! Why a container failed, and what is no failure of it.
 
-use dunlin_core::face::Exit;
+use std::time::Duration;
+
+use dunlin_core::face::{Exit, ProbeOutcome};
 
 use crate::host::{Host, image};
+use crate::way::Way;
 
 #[tokio::test]
 async fn container_over_its_memory_limit_ends_out_of_memory() {
@@ -13,4 +16,24 @@ async fn container_over_its_memory_limit_ends_out_of_memory() {
     spec.limits.memory_bytes = 16 << 20;
     host.run(spec).await;
     assert_eq!(host.exit(1).await, Exit::OutOfMemory);
+}
+
+#[tokio::test]
+async fn health_check_passes_when_the_engine_takes_longer_than_its_timeout() {
+    let Some(image) = image("health_check_passes_when_the_engine_takes_longer_than_its_timeout", &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut way = Way::new(dir.path());
+    way.open();
+    let mut host = Host::with_engine(&way.address()).await;
+    assert_eq!(host.adopted().await, []);
+    host.run(host.spec(1, &image.name, "exec sleep 1000")).await;
+    let timeout = Duration::from_secs(2);
+    way.hang(true);
+    let slow_engine = async {
+        // The injected fault, not a wait for something.
+        tokio::time::sleep(timeout + Duration::from_secs(1)).await;
+        way.hang(false);
+    };
+    let (outcome, ()) = tokio::join!(host.probe("true", timeout), slow_engine);
+    assert_eq!(outcome, ProbeOutcome::Passed);
 }

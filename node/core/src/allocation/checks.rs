@@ -2,15 +2,15 @@
 
 use alloc::boxed::Box;
 
-use dunlin_gossip::model::{AllocId, Phase};
-use dunlin_gossip::time::{Instant, Wall};
+use dunlin_gossip::model::{AllocId, Phase, Probe, Workload};
+use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::drive::shorten;
 use super::ending::describe_failed_checks;
 use super::probe::Opinion;
 use super::state::Cue;
 use crate::engine::Node;
-use crate::face::{DriverCommand, Output, Outputs, ProbeOutcome, Trial};
+use crate::face::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, Trial};
 
 impl Node {
     /// A health check has ended. One that was on its way when its run was told to end changes nothing any more.
@@ -52,9 +52,13 @@ impl Node {
             return;
         }
         let Some(check) = own.service.as_ref().and_then(|s| s.spec.health.as_ref()) else { return };
+        let is_container = own.spec().is_some_and(|spec| matches!(spec.workload, Workload::Docker(_)));
+        let is_run_by_engine = is_container && matches!(check.probe, Probe::Command(_));
+        let patience =
+            check.timeout.saturating_add(if is_run_by_engine { EXEC_START_PATIENCE } else { Duration::ZERO });
         let Some(health) = own.health.as_mut() else { return };
         let token = self.owned.tokens;
-        if !health.ask(token, check, now) {
+        if !health.ask(token, patience, now) {
             return;
         }
         self.owned.tokens += 1;

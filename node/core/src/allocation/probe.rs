@@ -49,12 +49,12 @@ impl Health {
         self.asked.map_or(self.next, |(_, deadline)| deadline)
     }
 
-    /// True if a probe should be sent now; it is noted under the token.
-    pub(crate) fn ask(&mut self, token: u64, check: &HealthCheck, now: Instant) -> bool {
+    /// True if a probe should be sent now; it is noted under the token. Its answer is due within `patience`.
+    pub(crate) fn ask(&mut self, token: u64, patience: Duration, now: Instant) -> bool {
         if self.asked.is_some() || now < self.next {
             return false;
         }
-        self.asked = Some((token, now + check.timeout + SLACK));
+        self.asked = Some((token, now + patience + SLACK));
         true
     }
 
@@ -136,7 +136,7 @@ mod tests {
 
     fn probe(health: &mut Health, passed: bool) -> (Opinion, Instant) {
         let at = health.due();
-        assert!(health.ask(at.as_nanos(), &check(), at));
+        assert!(health.ask(at.as_nanos(), check().timeout, at));
         (health.answer(at.as_nanos(), passed, (&check(), None), at), at)
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let check = HealthCheck { start_period: Duration::from_secs(60), ..check() };
         let mut health = Health::begin(Instant::ZERO, false);
         let mut pause_after_failure = |at: Instant| {
-            assert!(health.ask(1, &check, at));
+            assert!(health.ask(1, check.timeout, at));
             health.answer(1, false, (&check, Some(Duration::from_secs(1))), at);
             health.due().since(at)
         };
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn an_answer_to_another_question_is_ignored() {
         let mut health = Health::begin(Instant::ZERO, false);
-        assert!(health.ask(1, &check(), Instant::ZERO));
+        assert!(health.ask(1, check().timeout, Instant::ZERO));
         assert_eq!(health.answer(2, true, (&check(), None), Instant::ZERO), Opinion::Same);
         assert_eq!(health.overdue(Instant::from_millis(1_500)), Some(1));
     }

@@ -47,7 +47,8 @@ pub enum DriverCommand {
         /// The moment, on the host's clock.
         until: Instant,
     },
-    /// Try its health once, or whether it accepts at one of its ports. Answered by `Probed` within the time-out.
+    /// Try its health once, or whether it accepts at one of its ports. Answered by `Probed` within the time-out; a
+    /// command in a container may take [`EXEC_START_PATIENCE`] longer.
     Probe {
         /// Which.
         alloc: AllocId,
@@ -174,6 +175,10 @@ pub enum ProbeOutcome {
     /// Not well, in one line.
     Failed(String),
 }
+
+/// A container engine gets this long to start the command of a health check, on top of the check's own time-out.
+/// Docker allows its own checks the same.
+pub const EXEC_START_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A driver answers within this whether an image is here, however long that takes to come.
 pub const FETCH_PATIENCE: Duration = Duration::from_secs(20);

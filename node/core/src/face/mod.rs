@@ -8,8 +8,8 @@ mod output;
 mod request;
 
 pub use driver::{
-    AddressReport, Adopted, DriverCommand, DriverEvent, Exit, FETCH_PATIENCE, FetchOutcome, ProbeOutcome, StartFailure,
-    StartSpec, Trial,
+    AddressReport, Adopted, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome,
+    ProbeOutcome, StartFailure, StartSpec, Trial,
 };
 pub use input::{Input, NodeConfig};
 pub use output::{Event, EventKind, Output, Outputs};

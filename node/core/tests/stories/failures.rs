@@ -1,6 +1,28 @@
 //! What people are told about a replica that failed.
 
+use dunlin_core::face::DriverEvent;
+use dunlin_gossip::model::{DriverKind, Image, Service, Workload};
+
 use super::*;
+
+fn with_engines(nodes: usize) -> Flock {
+    let mut flock = Flock::new(nodes);
+    for n in 0..nodes {
+        let drivers = vec![DriverKind::Exec, DriverKind::Docker];
+        flock.hosts[n].header.drivers.clone_from(&drivers);
+        flock.later(n, Duration::ZERO, Input::Driver(DriverEvent::Drivers(drivers)));
+    }
+    flock.run(Duration::from_secs(1));
+    flock
+}
+
+fn container() -> Service {
+    let image = Image { image: "web".into(), entrypoint: None, command: None, working_dir: None, options: Vec::new() };
+    let mut service = service(1);
+    service.spec.ports[0].target = Some(80);
+    service.spec.workload = Workload::Docker(image);
+    service
+}
 
 #[test]
 fn replica_stopped_for_its_health_names_the_failed_check() {
@@ -26,4 +48,18 @@ fn replica_out_of_memory_names_its_limit() {
     flock.exit(0, flock.hosts[0].starts[0].alloc, Exit::OutOfMemory);
     flock.until("it has failed", 5, |f| f.ps(0)[0].phase == "failed");
     assert_eq!(flock.ps(0)[0].detail, "out of memory (limit 96 MiB)");
+}
+
+#[test]
+fn command_check_of_a_container_waits_for_a_slow_engine() {
+    let mut flock = with_engines(1);
+    let (mut web, second) = (container(), Duration::from_secs(1));
+    let probe = Probe::Command(vec!["check".to_string()]);
+    web.spec.health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
+    flock.deploy(0, &[("web", web)]);
+    flock.until("it is up", 5, |f| f.is_up("web", 1));
+    flock.hosts[0].mute = true;
+    flock.run(Duration::from_secs(20));
+    assert_eq!(flock.ps(0)[0].phase, "healthy");
+    flock.until("the wait has an end", 20, |f| f.ps(0)[0].phase == "unhealthy");
 }
