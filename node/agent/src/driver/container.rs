@@ -200,6 +200,10 @@ impl Container {
                         self.last = Some((attempt, Exit::Lost));
                         DriverEvent::Exited { alloc, attempt, exit: Exit::Lost }
                     }
+                    // The engine went away since the last look for it: the replica is not at fault.
+                    Err(StartFailure::Other(_)) if self.engine.is_gone().await => {
+                        DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::NoDriver }
+                    }
                     Err(failure) => DriverEvent::StartFailed { alloc, attempt, failure },
                 }
             }

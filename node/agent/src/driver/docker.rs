@@ -185,6 +185,12 @@ impl Engine {
         seen.client.is_some()
     }
 
+    /// True if no engine listens right now. A slow engine is not gone.
+    pub(super) async fn is_gone(&self) -> bool {
+        let Ok(docker) = self.client() else { return true };
+        matches!(timeout(PING, docker.ping()).await, Ok(Err(error)) if status(&error).is_none())
+    }
+
     /// True if somebody listens there who said nothing at the last look.
     pub(super) fn is_silent(&self) -> bool {
         self.seen().silent

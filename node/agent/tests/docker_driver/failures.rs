@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::{Exit, ProbeOutcome};
+use dunlin_core::face::{DriverEvent, Exit, ProbeOutcome, StartFailure};
 
 use crate::host::{Host, image};
 use crate::way::Way;
@@ -36,4 +36,22 @@ async fn health_check_passes_when_the_engine_takes_longer_than_its_timeout() {
     };
     let (outcome, ()) = tokio::join!(host.probe("true", timeout), slow_engine);
     assert_eq!(outcome, ProbeOutcome::Passed);
+}
+
+#[tokio::test]
+async fn start_right_after_the_engine_went_fails_for_lack_of_a_driver() {
+    let Some(image) = image("start_right_after_the_engine_went_fails_for_lack_of_a_driver", &[]) else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let mut way = Way::new(dir.path());
+    way.open();
+    let mut host = Host::with_engine(&way.address()).await;
+    assert_eq!(host.adopted().await, []);
+    way.close();
+    host.start(host.spec(1, &image.name, ""));
+    let failure = loop {
+        if let DriverEvent::StartFailed { failure, .. } = host.event().await {
+            break failure;
+        }
+    };
+    assert_eq!(failure, StartFailure::NoDriver);
 }

@@ -67,6 +67,9 @@ impl Node {
         own.started = now;
         own.time_job(now, Duration::ZERO);
         (own.resend, own.resends) = (None, 0);
+        if own.engine_lost_at.take().is_some() {
+            own.record.detail = "the container engine was away".to_string();
+        }
         own.runs_at(instance, &self.config.header, now);
         if own.spec().is_some_and(|s| s.health.is_some()) {
             own.health = Some(Health::begin(now, false));
@@ -99,6 +102,7 @@ impl Node {
         match failure {
             StartFailure::PortTaken(port, _) if self.try_other_ports(id, port, now) => return,
             StartFailure::PortTaken(port, holder) => self.refuse_port(id, port, holder, now, wall),
+            StartFailure::NoDriver if self.wait_for_engine(id, now) => return,
             StartFailure::NoDriver => self.refuse(id, RefusalReason::NoDriver, now, wall),
             StartFailure::Other(text) => self.refuse(id, RefusalReason::StartFailed(shorten(&text)), now, wall),
         }

@@ -11,6 +11,7 @@ mod env;
 mod fetch;
 pub(crate) mod learn;
 mod linger;
+mod outage;
 mod peers;
 mod port;
 mod probe;
@@ -102,6 +103,8 @@ pub(crate) struct Own {
     pub(crate) unhealthy_since: Option<Instant>,
     /// Being stopped only to be started again, as it was unhealthy for long or listens at the wrong addresses.
     pub(crate) killing: bool,
+    /// When a start first found no container engine, since the last run began.
+    engine_lost_at: Option<Instant>,
     /// When to repeat an unanswered command.
     pub(crate) resend: Option<Instant>,
     pub(crate) resends: u32,
@@ -147,6 +150,7 @@ impl Own {
             address: AddressState::Usable,
             unhealthy_since: None,
             killing: false,
+            engine_lost_at: None,
             resend: None,
             resends: 0,
             fetch: None,

@@ -63,3 +63,33 @@ fn command_check_of_a_container_waits_for_a_slow_engine() {
     assert_eq!(flock.ps(0)[0].phase, "healthy");
     flock.until("the wait has an end", 20, |f| f.ps(0)[0].phase == "unhealthy");
 }
+
+/// Two nodes and one container, whose engine has just gone down with it; the index of its node.
+fn after_engine_stop() -> (Flock, usize) {
+    let mut flock = with_engines(2);
+    flock.deploy(0, &[("web", container())]);
+    flock.until("it is up", 5, |f| f.is_up("web", 1));
+    let (_, n) = flock.placed("web")[0];
+    flock.hosts[n].engine_down = true;
+    flock.exit(n, flock.hosts[n].starts[0].alloc, Exit::Code(143));
+    flock.later(n, Duration::from_secs(2), Input::Driver(DriverEvent::Drivers(vec![DriverKind::Exec])));
+    (flock, n)
+}
+
+#[test]
+fn container_stays_on_its_node_when_the_engine_restarts() {
+    let (mut flock, n) = after_engine_stop();
+    flock.run(Duration::from_secs(20));
+    assert_eq!(flock.ps(1 - n)[0].detail, "waits up to 30 s for the container engine to come back");
+    flock.hosts[n].engine_down = false;
+    flock.until("it is up again", 3, |f| f.is_up("web", 1));
+    assert_eq!(flock.placed("web")[0].1, n);
+    assert_eq!(flock.ps(n)[0].restarts, 1);
+}
+
+#[test]
+fn container_moves_when_the_engine_stays_down() {
+    let (mut flock, n) = after_engine_stop();
+    flock.until("it is up again", 35, |f| f.is_up("web", 1));
+    assert_eq!(flock.placed("web")[0].1, 1 - n);
+}

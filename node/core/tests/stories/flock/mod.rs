@@ -51,6 +51,8 @@ pub(crate) struct Host {
     pub(crate) deaf: BTreeSet<IpAddr>,
     pub(crate) busy_ports: BTreeSet<u16>,
     pub(crate) broken: bool,
+    /// Its container engine is down: every start fails.
+    pub(crate) engine_down: bool,
     /// Its engine has lost the volumes that it had.
     pub(crate) emptied: bool,
     /// What is to start here has not begun by the time that anybody asks, as while an image is on its way.
@@ -198,6 +200,7 @@ impl Flock {
                 deaf: BTreeSet::new(),
                 busy_ports: BTreeSet::new(),
                 broken: false,
+                engine_down: false,
                 emptied: false,
                 pulling: false,
                 silent: false,
@@ -509,6 +512,8 @@ impl Flock {
                 if let Some(port) = busy {
                     let holder = PortHolder::Process { name: "stranger".to_string(), pid: 7 };
                     DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::PortTaken(port, Some(holder)) }
+                } else if host.engine_down {
+                    DriverEvent::StartFailed { alloc, attempt, failure: StartFailure::NoDriver }
                 } else if host.broken {
                     let failure = StartFailure::Other("no such program".to_string());
                     DriverEvent::StartFailed { alloc, attempt, failure }

@@ -1,0 +1,39 @@
+//! Keeps a container's claim on its node while the engine restarts.
+//!
+//! A replica that moves does not come back, so an upgrade of the engine would otherwise empty the node.
+
+use alloc::format;
+
+use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::model::AllocId;
+use dunlin_gossip::time::{Duration, Instant};
+
+use super::state::Cue;
+use crate::engine::Node;
+use crate::face::EventKind;
+
+/// How long a replica waits for its engine. A guess: an engine needs 10 s to stop stubborn containers, and some
+/// seconds to start.
+const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
+/// The pause between two starts meanwhile.
+const RETRY: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Schedules another start after one that found no engine. False if the node should give the replica up: it has
+    /// never run here, or it has waited long enough.
+    pub(super) fn wait_for_engine(&mut self, id: AllocId, now: Instant) -> bool {
+        let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.record.endpoint.is_some()) else { return false };
+        let is_first = own.engine_lost_at.is_none();
+        if now.since(*own.engine_lost_at.get_or_insert(now)) >= ENGINE_PATIENCE || !own.step(Cue::Again) {
+            return false;
+        }
+        (own.start_at, own.resend) = (now + RETRY, None);
+        if is_first {
+            let text = format!("waits up to {} s for the container engine to come back", ENGINE_PATIENCE.as_secs());
+            own.record.detail.clone_from(&text);
+            self.log.replica(NoticeLevel::Warn, EventKind::Allocation, self.me, &own.record.replica, text);
+        }
+        self.touched(id, now, is_first);
+        true
+    }
+}
