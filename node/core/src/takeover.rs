@@ -24,7 +24,6 @@ use crate::engine::Node;
 use crate::face::{EventKind, Outputs};
 use crate::job;
 use crate::place::{self, Candidate, Ground, Misfit, Mix, Room, Scene, Waiting, device};
-use crate::query::ask;
 use crate::skip;
 use crate::view::{InForce, Refusing, held, offered};
 
@@ -41,6 +40,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) enum Judgement {
     Keep,
     Stop(String),
+    /// Give it up, since this node holds a better claim on the replica.
+    Yield(NodeId),
     /// Give it up and claim the new revision here; it starts once the old one has ended.
     Replace(InForce),
 }
@@ -83,6 +84,7 @@ impl Node {
         match self.judgement(id, now, out) {
             Judgement::Keep => {}
             Judgement::Stop(why) => self.stop(id, &why, now, out),
+            Judgement::Yield(winner) => self.yield_claim(id, winner, now, out),
             Judgement::Replace(_) if self.owned.outlasts_strays(id) => {}
             Judgement::Replace(force) => {
                 let replica = self.owned.map.get(&id).map(|own| own.record.replica.clone());
@@ -147,7 +149,7 @@ impl Node {
             let is_rival = is_same && (self.view.is_drained(node) == is_drained || planted(Bug::DrainedStays));
             let yields = || claim::yields((&mine, record.phase), (&theirs, other.phase), prefer);
             if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
-                return Judgement::Stop(alloc::format!("{} holds the claim that wins", ask::name(&self.view, node)));
+                return Judgement::Yield(node);
             }
             if other.revision == force.revision && record.revision != force.revision {
                 elsewhere = Some(other.ready || elsewhere == Some(true));

@@ -267,12 +267,12 @@ impl Container {
         orders: &mut Orders,
     ) -> Result<bool, StartFailure> {
         let engine = Arc::clone(&self.engine);
-        if lease.is_none() {
-            return engine.begin(id, spec).await.map(|()| true);
-        }
-        // Making it may have taken the engine longer than the lease was to last: what was said meanwhile counts.
+        // While the engine made the container, its claim may have lost or its lease may have been extended.
         if self.attend(std::future::ready(()), spec.attempt, lease, orders).await.is_none() {
             return Ok(false);
+        }
+        if lease.is_none() {
+            return engine.begin(id, spec).await.map(|()| true);
         }
         if let Some(held) = lease {
             self.guards.set(id, held).await?;

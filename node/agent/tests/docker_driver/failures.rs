@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dunlin_core::face::{DriverEvent, Exit, ProbeOutcome, StartFailure};
 
-use crate::host::{Host, image};
+use crate::host::{Host, PATIENCE, image};
 use crate::way::Way;
 
 #[tokio::test]
@@ -54,4 +54,14 @@ async fn start_right_after_the_engine_went_fails_for_lack_of_a_driver() {
         }
     };
     assert_eq!(failure, StartFailure::NoDriver);
+}
+
+#[tokio::test]
+async fn container_stopped_while_it_is_created_never_starts() {
+    let Some(image) = image("container_stopped_while_it_is_created_never_starts", &[]) else { return };
+    let mut host = Host::new().await;
+    host.start(host.spec(1, &image.name, "exec sleep 1000"));
+    host.stop("SIGTERM", PATIENCE);
+    assert_eq!(host.exit(1).await, Exit::Lost);
+    host.no_containers().await;
 }

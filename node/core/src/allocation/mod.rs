@@ -11,6 +11,7 @@ mod env;
 mod fetch;
 pub(crate) mod learn;
 mod linger;
+mod loser;
 mod outage;
 mod peers;
 mod port;
@@ -114,6 +115,8 @@ pub(crate) struct Own {
     pub(crate) lingers: bool,
     /// Another node has its lease: it is left no time to end by itself.
     pub(crate) overtaken: bool,
+    /// It lost its claim right after its start, and gets [`loser::SHORT_GRACE`] at most.
+    has_short_grace: bool,
     pub(crate) publish: Option<Instant>,
     /// Of a job: when its time is over.
     pub(crate) expires: Option<Instant>,
@@ -156,6 +159,7 @@ impl Own {
             fetch: None,
             lingers: false,
             overtaken: false,
+            has_short_grace: false,
             publish: None,
             expires: None,
             overdue: false,
@@ -187,7 +191,8 @@ impl Own {
         if self.overtaken {
             return StopPolicy { signal: "SIGKILL".into(), grace: Duration::ZERO };
         }
-        self.spec().map_or_else(Self::default_stop, |spec| spec.stop.clone())
+        let stop = self.spec().map_or_else(Self::default_stop, |spec| spec.stop.clone());
+        if self.has_short_grace { StopPolicy { grace: stop.grace.min(loser::SHORT_GRACE), ..stop } } else { stop }
     }
 
     /// How to stop what is not known here.

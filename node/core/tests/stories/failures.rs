@@ -93,3 +93,21 @@ fn container_moves_when_the_engine_stays_down() {
     flock.until("it is up again", 35, |f| f.is_up("web", 1));
     assert_eq!(flock.placed("web")[0].1, 1 - n);
 }
+
+#[test]
+fn container_that_loses_its_claim_at_once_gets_a_short_grace_period() {
+    for (is_starting, grace) in [(true, 1), (false, 60)] {
+        let mut flock = with_engines(2);
+        let mut web = container();
+        web.spec.stop.grace = Duration::from_secs(60);
+        flock.hosts.iter_mut().for_each(|host| host.pulling = is_starting);
+        flock.deploy(0, &[("web", web)]);
+        flock.cut.insert((0, 1));
+        flock.until("both nodes start it", 60, |f| f.hosts.iter().all(|host| !host.starts.is_empty()));
+        flock.run(Duration::from_secs(2));
+        flock.cut.clear();
+        let first_grace = |f: &Flock| f.hosts.iter().find_map(|host| host.graces.first().copied());
+        flock.until("one of them yields", 60, |f| first_grace(f).is_some());
+        assert_eq!(first_grace(&flock), Some(Duration::from_secs(grace)));
+    }
+}

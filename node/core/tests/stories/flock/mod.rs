@@ -68,6 +68,8 @@ pub(crate) struct Host {
     /// How long its disk takes to confirm.
     pub(crate) disk_takes: Duration,
     pub(crate) starts: Vec<StartSpec>,
+    /// The grace period of each stop that its driver was told.
+    pub(crate) graces: Vec<Duration>,
     pub(crate) names: BTreeMap<ServiceKey, Vec<(NodeId, u16)>>,
     instances: BTreeMap<ServiceKey, Vec<dunlin_names::Instance>>,
     /// What its DNS server would answer from.
@@ -210,6 +212,7 @@ impl Flock {
                 deaf_disk: false,
                 disk_takes: LATENCY,
                 starts: Vec::new(),
+                graces: Vec::new(),
                 names: BTreeMap::new(),
                 instances: BTreeMap::new(),
                 zone: Zone::new("d", "test", 1),
@@ -536,7 +539,8 @@ impl Flock {
                 DriverEvent::Fetched { alloc, image, outcome }
             }
             DriverCommand::Stop { .. } if host.stubborn => return,
-            DriverCommand::Stop { alloc, .. } => {
+            DriverCommand::Stop { alloc, stop } => {
+                host.graces.push(stop.grace);
                 let attempt = host.running.remove(&alloc).map_or(0, |spec| spec.attempt);
                 DriverEvent::Exited { alloc, attempt, exit: Exit::Signal(15) }
             }

@@ -1,0 +1,39 @@
+//! Stops a claim that lost against another node's.
+//!
+//! The first process of a container ignores signals for which it has no handler yet. A container that is stopped right
+//! after its start would therefore hold its ports for the whole grace period.
+
+use alloc::format;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Phase, Workload};
+use dunlin_gossip::time::{Duration, Instant};
+
+use super::Own;
+use super::uptime::MIN_UPTIME;
+use crate::engine::Node;
+use crate::face::Outputs;
+use crate::query::ask;
+use crate::volume::keeps_data;
+
+/// The longest grace period of a container that has nothing to save. A guess.
+pub(super) const SHORT_GRACE: Duration = Duration::from_secs(1);
+
+impl Own {
+    /// True for a container that has only just started, has served nobody, and writes no lasting data.
+    fn has_nothing_to_save(&self, now: Instant) -> bool {
+        let Some(spec) = self.spec().filter(|spec| matches!(spec.workload, Workload::Docker(_))) else { return false };
+        let is_young = self.record.phase == Phase::Starting || now.since(self.started) < MIN_UPTIME;
+        is_young && !self.record.ready_once && self.job().is_none() && !keeps_data(&self.record.replica, spec)
+    }
+}
+
+impl Node {
+    /// Gives an allocation up because the claim of `winner` is the better one.
+    pub(crate) fn yield_claim(&mut self, id: AllocId, winner: NodeId, now: Instant, out: &mut Outputs) {
+        if let Some(own) = self.owned.map.get_mut(&id) {
+            own.has_short_grace = own.has_nothing_to_save(now);
+        }
+        self.stop(id, &format!("{} holds the claim that wins", ask::name(&self.view, winner)), now, out);
+    }
+}
