@@ -240,14 +240,32 @@ impl Node {
         let unknown: Vec<AllocId> =
             self.owned.map.iter().filter(|(_, own)| is_unknown(own)).map(|(id, _)| *id).collect();
         for id in unknown {
-            let Some(own) = self.owned.map.get_mut(&id) else { continue };
-            own.service = self.view.at_revision(&own.record.replica.service, own.record.revision);
-            if matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
-                own.begin_checks(now);
-            }
-            self.touched(id, now, true);
+            self.look_up_service(id, now);
         }
         self.resume_leases(now);
+    }
+
+    /// Resumes the checks of an adopted allocation whose revision has become known since the sync, as that of a halted
+    /// wave does when it is deployed for all. Without them it would never become ready.
+    pub(crate) fn resume_unknown(&mut self, id: AllocId, now: Instant) {
+        let is_known_now = |own: &Own| {
+            own.service.is_none()
+                && own.record.phase.is_live()
+                && self.view.at_revision(&own.record.replica.service, own.record.revision).is_some()
+        };
+        if self.gossip.is_synced() && self.owned.map.get(&id).is_some_and(is_known_now) {
+            self.look_up_service(id, now);
+            self.resume_leases(now);
+        }
+    }
+
+    fn look_up_service(&mut self, id: AllocId, now: Instant) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        own.service = self.view.at_revision(&own.record.replica.service, own.record.revision);
+        if matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
+            own.begin_checks(now);
+        }
+        self.touched(id, now, true);
     }
 
     /// When a claim of the boot before ended for good; of what is no job only the claim's own time is known. What has not

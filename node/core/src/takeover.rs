@@ -63,6 +63,7 @@ impl Node {
         for replica in self.schedule.take_dirty(DIRTY_SLICE) {
             out.cost += 1;
             for id in self.own_of(&replica) {
+                self.resume_unknown(id, now);
                 self.judge(id, now, wall, out);
             }
             let force = self.due_force(&replica, now);
