@@ -432,6 +432,7 @@ impl Container {
 
     /// Its files first, secrets among them: an agent that ends here would not hear of them again once no container is left.
     async fn remove_all(&self) {
+        output::save(&self.engine, self.alloc).await;
         self.engine.forget(self.alloc).await;
         match self.engine.list(Some(self.alloc)).await {
             Ok(found) => {

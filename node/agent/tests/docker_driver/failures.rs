@@ -65,3 +65,14 @@ async fn container_stopped_while_it_is_created_never_starts() {
     assert_eq!(host.exit(1).await, Exit::Lost);
     host.no_containers().await;
 }
+
+#[tokio::test]
+async fn output_of_a_container_outlives_its_removal() {
+    let Some(image) = image("output_of_a_container_outlives_its_removal", &[]) else { return };
+    let mut host = Host::new().await;
+    host.run(host.spec(1, &image.name, "echo no database; exit 3")).await;
+    assert_eq!(host.exit(1).await, Exit::Code(3));
+    host.forget();
+    host.no_containers().await;
+    host.log_has("no database\n").await;
+}

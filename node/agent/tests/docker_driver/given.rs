@@ -50,5 +50,6 @@ async fn a_container_has_its_configs_and_secrets_though_it_is_read_only() {
     }
     host.forget();
     host.no_containers().await;
-    until_true("its files to be gone", PATIENCE, async || !files.exists()).await;
+    let is_log = |entry: std::io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name() == "log");
+    until_true("only its log to be left", PATIENCE, async || fs::read_dir(&files).unwrap().all(is_log)).await;
 }

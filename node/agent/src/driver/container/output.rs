@@ -1,4 +1,4 @@
-//! Reads the output of an allocation's containers from the engine.
+//! Reads the output of an allocation's containers from the engine, and saves its end before they are removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,19 @@ use bytes::Bytes;
 use dunlin_gossip::model::AllocId;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::driver::docker::{Engine, State};
+use crate::driver::runner::blocking;
 
 /// How often a follower of output looks for the next attempt.
 const LOOK: Duration = Duration::from_millis(200);
+/// The lines of each run that outlive its container.
+const SAVED_LINES: usize = 1_000;
+/// The bytes of an allocation that outlive its containers.
+const SAVED_BYTES: usize = 1 << 20;
+/// How long saving them may delay the removal.
+const SAVE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Sends the output of an allocation's containers, in the order of their attempts; while it `goes_on`, also what comes.
 pub(in crate::driver) async fn send(
@@ -55,6 +62,29 @@ pub(in crate::driver) async fn send(
             () = to.closed() => return,
             () = sleep(LOOK) => {}
         }
+    }
+}
+
+/// Copies the last output of an allocation's containers to the file in which a process has its log.
+pub(super) async fn save(engine: &Engine, alloc: AllocId) {
+    let mut saved = Vec::new();
+    let read = async {
+        for container in engine.list(Some(alloc)).await.unwrap_or_default() {
+            let Some(output) = engine.output(&container.id, false, Some(SAVED_LINES)) else { return };
+            let mut output = std::pin::pin!(output);
+            while let Some(piece) = output.next().await {
+                saved.extend_from_slice(&piece);
+                saved.drain(..saved.len().saturating_sub(SAVED_BYTES));
+            }
+        }
+    };
+    let _partial = timeout(SAVE_PATIENCE, read).await;
+    if saved.is_empty() {
+        return;
+    }
+    let path = engine.place.log(alloc);
+    if let Err(error) = blocking(move || std::fs::write(path, saved)).await {
+        tracing::warn!(%alloc, %error, "the output of a removed container could not be saved");
     }
 }
 
