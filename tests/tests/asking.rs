@@ -265,3 +265,25 @@ fn a_deploy_that_is_waited_for_ends_as_its_rollout_does() {
     }
     deploy(&cluster, &web("sleep 100001", "      update_config: {monitor: 1s}\n"), &["--wait"]);
 }
+
+#[test]
+fn output_of_a_failed_version_is_shown_and_outlives_its_rollback() {
+    let cluster = Cluster::with_options(2, &SETTLED);
+    let shows = |args: &[&str]| {
+        until(&format!("the output in {args:?}"), PATIENCE, || {
+            let output = cluster.nodes[1].run(args);
+            let all = text(&output.stdout) + &text(&output.stderr);
+            if all.contains("no column 42") { Ok(()) } else { Err(all) }
+        });
+    };
+    let crash = "[sh, -c, 'expr 6 \\* 7 | sed \"s/^/no column /\"; exit 3']";
+    deploy(&cluster, &web("sleep 100000", ""), &["--wait"]);
+    deploy(&cluster, &web(crash, "      update_config: {failure_action: rollback}\n"), &[]);
+    reaches(&cluster.nodes[0], "rolled-back");
+    shows(&["logs", "--previous", "shop/web"]);
+    shows(&["rollout", "status"]);
+
+    deploy(&cluster, &web(&crash.replace("exit 3", "exit 4"), ""), &[]);
+    shows(&["ps"]);
+    shows(&["explain", "shop/web.1"]);
+}

@@ -12,7 +12,7 @@ use dunlin_gossip::model::{RevisionId, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::wire::RecordId;
 use serde::Serialize;
 
-use crate::api::call::{Listing, Located, MeantNode, Namesakes, Question};
+use crate::api::call::{Listing, Located, MeantNode, Namesakes, OutputOf, Question};
 use crate::metrics;
 use crate::run::Agent;
 
@@ -29,6 +29,7 @@ impl Agent {
             Listing::Nodes => json(&query::nodes(node)),
             Listing::Services => json(&query::services(node)),
             Listing::Allocations => json(&query::allocations(node)),
+            Listing::PastAllocations => json(&query::past_allocations(node)),
             Listing::Stacks => json(&query::stacks(node)),
             Listing::Conflicts => json(&query::conflicts(node)),
             Listing::Flock => json(&query::flock(node)),
@@ -203,10 +204,16 @@ pub(crate) fn conflict(node: &Node, text: &str) -> Result<RecordId, Problem> {
     }
 }
 
-/// The allocation whose output is meant by a replica, by whoever follows it or does not.
-pub(crate) fn locate(node: &Node, text: &str, follow: bool) -> Result<Located, Problem> {
-    let found = query::logs_of(node, text, follow).map(|(node, alloc)| Located { node, alloc });
-    found.ok_or_else(|| not_found(format!("nothing runs that is called {text}; `dunlin ps` lists what runs")))
+/// The allocation whose output a client wants, and its node.
+pub(crate) fn locate(node: &Node, of: OutputOf) -> Result<Located, Problem> {
+    let found = match of {
+        OutputOf::Replica { name, follow } => query::logs_of(node, &name, follow)
+            .ok_or_else(|| format!("nothing runs that is called {name}; `dunlin ps` lists what runs")),
+        OutputOf::Allocation(id) => query::node_of_allocation(node, id)
+            .map(|at| (at, id))
+            .ok_or_else(|| format!("this node knows no allocation {id}; ask the node that ran it")),
+    };
+    found.map(|(node, alloc)| Located { node, alloc }).map_err(not_found)
 }
 
 fn not_found(text: String) -> Problem {

@@ -326,7 +326,7 @@ impl Agent {
             Call::Conflict(text, back) => drop(back.send(read::conflict(&self.node, &text))),
             Call::Volume(volume, back) => drop(back.send(self.node.unused(&volume))),
             Call::Storage(stack, back) => drop(back.send(read::storage(&self.node, stack.as_ref()))),
-            Call::Locate(text, follow, back) => drop(back.send(read::locate(&self.node, &text, follow))),
+            Call::Locate(of, back) => drop(back.send(read::locate(&self.node, of))),
             Call::Command(wanted, back) => drop(back.send(self.tell_command(&wanted))),
             Call::Node(text, namesakes, back) => drop(back.send(read::meant_node(&self.node, &text, namesakes))),
             Call::Resolve(name, back) => drop(back.send(self.names.explain(&self.node, &name))),

@@ -5,6 +5,7 @@ mod deploy;
 mod dns;
 mod exec;
 mod foreign;
+mod logs;
 mod node;
 mod project;
 mod replicas;
@@ -24,6 +25,7 @@ pub(crate) use deploy::Deploy;
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use foreign::hinted;
+pub(crate) use logs::Logs;
 pub(crate) use node::{Labels, Node, OrderOptions};
 pub(crate) use project::ProjectOptions;
 pub(crate) use replicas::{Restart, Scale};
@@ -356,22 +358,6 @@ pub(crate) struct Events {
     /// One JSON document; with --follow one a line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Wait until this node holds the write whose reply carried this stamp
-    #[arg(long, value_name = "HLC")]
-    pub(crate) at_least: Option<u64>,
-}
-
-/// `dunlin logs`
-#[derive(Debug, Args)]
-pub(crate) struct Logs {
-    /// Services, replicas or stacks: shop/web, web, web.2, shop [default: all]
-    pub(crate) what: Vec<String>,
-    /// Go on until Ctrl-C, or until all has ended for good
-    #[arg(short, long)]
-    pub(crate) follow: bool,
-    /// Only the last lines
-    #[arg(short = 'n', long, value_name = "N")]
-    pub(crate) tail: Option<usize>,
     /// Wait until this node holds the write whose reply carried this stamp
     #[arg(long, value_name = "HLC")]
     pub(crate) at_least: Option<u64>,

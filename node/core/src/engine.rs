@@ -33,6 +33,7 @@ use crate::leave::Leaving;
 use crate::log::Log;
 use crate::majority::Majority;
 use crate::names::{self, Names};
+use crate::past::Past;
 use crate::request::is_there;
 use crate::schedule::Schedule;
 use crate::share::Share;
@@ -60,6 +61,7 @@ pub struct Node {
     pub(crate) acks: Acks,
     pub(crate) names: Names,
     pub(crate) log: Log,
+    pub(crate) past: Past,
     counts: Counts,
     pub(crate) gouts: GossipOutputs,
     /// The newest persist request that is on disk.
@@ -161,6 +163,7 @@ impl Node {
             acks: Acks::new(me),
             names: Names::default(),
             log: Log::default(),
+            past: Past::default(),
             counts: Counts::default(),
             gouts,
             durable: None,
@@ -400,6 +403,9 @@ impl Node {
     fn on_allocation(&mut self, node: NodeId, before: Option<&Allocation>, after: Option<&Allocation>, now: Instant) {
         self.names.allocation(node, before, after);
         let Some(alloc) = after.or(before) else { return };
+        if after.is_none() {
+            self.past.record(node, alloc);
+        }
         self.on_company(before, after, now);
         let replica = self.view.shared(&alloc.replica);
         if matches!(replica.slot, Slot::Run(..)) {

@@ -42,6 +42,7 @@ pub mod majority;
 mod names;
 pub mod never;
 mod orders;
+mod past;
 pub mod place;
 mod plan;
 mod preempt;

@@ -30,6 +30,7 @@ pub(crate) enum Listing {
     Nodes,
     Services,
     Allocations,
+    PastAllocations,
     Stacks,
     Status,
     Tokens,
@@ -55,6 +56,15 @@ pub(crate) enum Question {
     },
     /// What would these changes of the flock do?
     WhatIf(Vec<Change>),
+}
+
+/// Whose output a client wants.
+#[derive(Clone, Debug)]
+pub(crate) enum OutputOf {
+    /// The allocation that a replica has now.
+    Replica { name: String, follow: bool },
+    /// A current or past allocation.
+    Allocation(AllocId),
 }
 
 /// Where a replica's output is.
@@ -123,8 +133,8 @@ pub(crate) enum Call {
     Volume(VolumeName, oneshot::Sender<Result<NodeId, Problem>>),
     /// What the records say about data, and about a stack's last deploy.
     Storage(Option<StackName>, oneshot::Sender<Cluster>),
-    /// The allocation of a replica whose output is wanted, and whether it will be followed.
-    Locate(String, bool, oneshot::Sender<Result<Located, Problem>>),
+    /// The allocation whose output is wanted.
+    Locate(OutputOf, oneshot::Sender<Result<Located, Problem>>),
     /// The node that has to run a command.
     Command(Wanted, oneshot::Sender<Result<NodeId, Problem>>),
     /// The node that is meant.
@@ -224,8 +234,8 @@ impl Door {
         self.ask(|back| Call::Storage(stack, back)).await
     }
 
-    pub(crate) async fn locate(&self, text: String, follow: bool) -> Result<Located, Problem> {
-        self.ask(|back| Call::Locate(text, follow, back)).await?
+    pub(crate) async fn locate(&self, of: OutputOf) -> Result<Located, Problem> {
+        self.ask(|back| Call::Locate(of, back)).await?
     }
 
     pub(crate) async fn command(&self, wanted: Wanted) -> Result<NodeId, Problem> {

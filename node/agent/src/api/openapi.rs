@@ -52,6 +52,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::List(Listing::Nodes) => answers::<Vec<query::NodeRow>>(),
         Route::List(Listing::Services) => answers::<Vec<query::ServiceRow>>(),
         Route::List(Listing::Allocations) => answers::<Vec<query::AllocationRow>>(),
+        Route::List(Listing::PastAllocations) => answers::<Vec<query::PastAllocationRow>>(),
         Route::List(Listing::Stacks) => answers::<Vec<query::StackRow>>(),
         Route::List(Listing::Status) => answers::<Sight>(),
         Route::List(Listing::Tokens) => answers::<Vec<query::TokenRow>>(),

@@ -11,7 +11,7 @@ use dunlin_core::face::{Problem, ProblemKind, Reply, Request, RolloutOrder, Writ
 use dunlin_core::never::unanswered_stack;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Asker, StackName, Token, TokenId};
+use dunlin_gossip::model::{AllocId, Asker, StackName, Token, TokenId};
 use dunlin_net::JoinToken;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::call::{Listing, Question};
+use super::call::{Listing, OutputOf, Question};
 use super::deploy;
 use super::exec;
 use super::openapi;
@@ -268,13 +268,18 @@ async fn events(context: &Arc<Context>, follow: bool) -> Result<Answer, Problem>
 }
 
 async fn logs(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> {
-    let replica = query
-        .text("replica")
-        .ok_or_else(|| problem(ProblemKind::BadRequest, "say which replica: logs?replica=shop/web.1".into()))?;
     let tail = query.number("tail")?.map(|n| usize::try_from(n).unwrap_or(usize::MAX));
     let part = Part { follow: query.flag("follow")?, tail };
+    let of = match (query.text("allocation").map(AllocId::parse), query.text("replica")) {
+        (Some(Some(id)), _) => OutputOf::Allocation(id),
+        (Some(None), _) => return Err(problem(ProblemKind::BadRequest, "allocation is no allocation's id".into())),
+        (None, Some(name)) => OutputOf::Replica { name: name.to_owned(), follow: part.follow },
+        (None, None) => {
+            return Err(problem(ProblemKind::BadRequest, "say which replica: logs?replica=shop/web.1".into()));
+        }
+    };
     let place = reader(context)?;
-    let at = context.door.locate(replica.to_owned(), part.follow).await?;
+    let at = context.door.locate(of).await?;
     match relay::logs(context.me, &context.net, &context.drivers, at, part).await {
         Ok(output) => Ok(endless("application/octet-stream", place, output)),
         Err(problem) => Err(by_name(context, at.node, problem).await),

@@ -49,6 +49,7 @@ const AT_LEAST: (&str, &str, bool) = ("at_least", "integer", false);
 pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, METRICS, Route::List(Listing::Metrics)),
     (Method::GET, "/v1/allocations", Route::List(Listing::Allocations)),
+    (Method::GET, "/v1/allocations/past", Route::List(Listing::PastAllocations)),
     (Method::POST, "/v1/ca/rotate", Route::RotateAuthority),
     (Method::GET, "/v1/conflicts", Route::List(Listing::Conflicts)),
     (Method::POST, "/v1/conflicts", Route::Resolve),
@@ -115,6 +116,7 @@ impl Route {
             Self::List(Listing::Nodes) => "Nodes, their state and their room",
             Self::List(Listing::Services) => "Services in force",
             Self::List(Listing::Allocations) => "Allocations, and replicas that wait for one",
+            Self::List(Listing::PastAllocations) => "Allocations that this node saw end, the newest first",
             Self::List(Listing::Stacks) => "Stacks",
             Self::List(Listing::Status) => "How the node that answers sees itself and the flock",
             Self::List(Listing::Tokens) => "Join tokens, without their secrets",
@@ -129,7 +131,7 @@ impl Route {
             Self::ResolveName => "What stands at a DNS name, and which allocations are left out of it and why",
             Self::Zone => "All names as a zone file",
             Self::Events => "What happened, as the node saw it; with follow=true as server-sent events",
-            Self::Logs => "Output of a replica, wherever it runs",
+            Self::Logs => "Output of a replica wherever it runs, or of a current or past allocation",
             Self::Exec => "Run a command inside an allocation; behind the body's first line all is frames, both ways",
             Self::RoundTrips => "What every agent has measured to those with which it has links",
             Self::OpenApi => "This document",
@@ -165,9 +167,13 @@ impl Route {
             Self::List(_) | Self::Doctor | Self::Zone | Self::Plan | Self::WhatIf => &[AT_LEAST],
             Self::ResolveName => &[("name", "string", true), AT_LEAST],
             Self::Events => &[("follow", "boolean", false), AT_LEAST],
-            Self::Logs => {
-                &[("replica", "string", true), ("follow", "boolean", false), ("tail", "integer", false), AT_LEAST]
-            }
+            Self::Logs => &[
+                ("replica", "string", false),
+                ("allocation", "string", false),
+                ("follow", "boolean", false),
+                ("tail", "integer", false),
+                AT_LEAST,
+            ],
             Self::Explain => &[("replica", "string", true), AT_LEAST],
             Self::RemoveVolume => &[("forget", "boolean", false)],
             Self::HouseVolume => &[("node", "string", true), ("now", "boolean", false)],

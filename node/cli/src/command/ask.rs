@@ -98,6 +98,7 @@ pub(super) fn explain(client: &Client, args: &Explain) -> Done {
         ]);
     }
     table.print("there is no node")?;
+    super::last_lines::show_replica(client, text(&answer, "replica"));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -173,6 +173,7 @@ pub(super) fn ps(client: &Client, args: &Ps) -> Done {
         Some(what) => format!("nothing runs that is called {what}; dunlin ps lists what runs"),
         None => "nothing runs; deploy something with: dunlin deploy -f compose.yaml".to_owned(),
     })?;
+    super::last_lines::show_allocations(client, list(&value));
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,6 +1,7 @@
 //! `dunlin logs`: the output of services' replicas, each line marked when there are several.
 
 mod marker;
+mod previous;
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -42,6 +43,9 @@ enum Said {
 }
 
 pub(super) fn run(client: &Client, args: &Logs) -> Done {
+    if args.previous {
+        return previous::run(client, args);
+    }
     let rows = meant(client, args)?;
     // Who follows hears also of what waits for a node.
     let is_read = |row: &&Value| args.follow || text(row, "node") != "-";
@@ -71,8 +75,12 @@ pub(super) fn run(client: &Client, args: &Logs) -> Done {
     if waiting > 0 {
         note(&format!("{waiting} of {} replicas wait for a node; `dunlin ps` says why", outputs.len()));
     }
+    print_all(client, outputs, args.follow)
+}
+
+fn print_all(client: &Client, outputs: Vec<Output>, follow: bool) -> Done {
     let mut code = ExitCode::SUCCESS;
-    for said in read_all(client, outputs, args.follow) {
+    for said in read_all(client, outputs, follow) {
         match said {
             Said::Output(bytes) => render::print(&bytes)?,
             Said::Retried(mark, failure) => tell(&mark, &failure),
@@ -189,7 +197,7 @@ struct Output {
     mark: String,
     /// Only so many lines are wanted of what there is.
     tail: Option<usize>,
-    /// The allocation that is followed.
+    /// The allocation that is read; empty if the agent chooses it.
     id: String,
     /// True if that had ended before it was read.
     had_ended: bool,
@@ -200,7 +208,8 @@ struct Output {
 impl Output {
     /// All that there is by now.
     fn read(&mut self, client: &Client, lines: &mpsc::SyncSender<Said>) -> Result<(), Failure> {
-        let stream = client.stream(&path(&self.replica, false, self.tail))?;
+        let only = if self.id.is_empty() { String::new() } else { format!("&allocation={}", self.id) };
+        let stream = client.stream(&(path(&self.replica, false, self.tail) + &only))?;
         self.pass_on(stream, lines).map(drop)
     }
 
@@ -383,7 +392,7 @@ mod tests {
         let row = |n: usize| format!(r#"{{"id": "{n}", "replica": "s/a.{n}", "phase": "running", "epoch": 0}}"#);
         let rows = format!("[{}]", (0..=MOST_FOLLOWED).map(row).collect::<Vec<_>>().join(","));
         let _asked = agent(&dir, move |_| Some(rows.clone()));
-        let args = Logs { what: vec!["s/a".to_owned()], follow: true, tail: None, at_least: None };
+        let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
         let failure = run(&Client::new(&dir), &args).expect_err("they are too many");
         assert!(failure.what().contains("257 replicas, and at most 256"), "{}", failure.what());
         std::fs::remove_dir_all(&dir).expect("it was made");
@@ -406,7 +415,7 @@ mod tests {
             ("s/a s/b", "nothing runs that is called s/b"),
         ] {
             let what: Vec<String> = what.split_whitespace().map(str::to_owned).collect();
-            let args = Logs { what, follow: false, tail: None, at_least: None };
+            let args = Logs { what, follow: false, previous: false, tail: None, at_least: None };
             let failure = run(&Client::new(&dir), &args).expect_err(said);
             assert!(failure.what().contains(said), "{}", failure.what());
             assert_eq!(failure.kind == Kind::Usage, said.contains("nothing"), "{said}");
@@ -428,7 +437,7 @@ mod tests {
         });
         for (what, outputs) in [("s/a b none", 2), ("", 3)] {
             let what = what.split_whitespace().map(str::to_owned).collect();
-            let args = Logs { what, follow: false, tail: None, at_least: None };
+            let args = Logs { what, follow: false, previous: false, tail: None, at_least: None };
             let code = run(&Client::new(&dir), &args).expect("it is printed");
             assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
             assert_eq!(asked.try_iter().filter(|line| line.contains("logs?")).count(), outputs);
@@ -448,7 +457,7 @@ mod tests {
             }
             Some(if asked.contains("services") { r#"[{"service": "s/a"}]"# } else { "done\n" }.to_owned())
         });
-        let args = Logs { what: vec!["s/a".to_owned()], follow: true, tail: None, at_least: None };
+        let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
         let code = run(&Client::new(&dir), &args).expect("it is printed");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         let asked: Vec<String> = asked.try_iter().collect();
@@ -470,7 +479,7 @@ mod tests {
             let (n, phase) = if tries == 0 { (1, "running") } else { (2, "exited") };
             Some(format!(r#"[{{"id": "{n}", "replica": "s/a.1", "node": "n{n}", "phase": "{phase}", "epoch": {n}}}]"#))
         });
-        let args = Logs { what: vec!["s/a".to_owned()], follow: true, tail: None, at_least: None };
+        let args = Logs { what: vec!["s/a".to_owned()], follow: true, previous: false, tail: None, at_least: None };
         let code = run(&Client::new(&dir), &args).expect("it is printed");
         assert_eq!(format!("{code:?}"), format!("{:?}", ExitCode::SUCCESS));
         std::fs::remove_dir_all(&dir).expect("it was made");

@@ -13,6 +13,7 @@ mod exec;
 mod hello;
 mod init;
 mod large_pages;
+mod last_lines;
 mod listing;
 mod local_paths;
 mod logs;

@@ -81,6 +81,7 @@ fn status(client: &Client, args: &RolloutStatus) -> Done {
         render::json(&value)?;
     } else {
         print(&value)?;
+        super::last_lines::show_rollouts(client, list(&value));
     }
     let is_bad = args.wait && list(&value).iter().any(has_failed);
     Ok(if is_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })

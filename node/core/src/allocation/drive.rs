@@ -361,6 +361,7 @@ impl Node {
     pub(crate) fn over(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
         let Some(own) = self.owned.map.remove(&id) else { return };
         debug_assert_eq!(next(own.record.phase, Cue::Gone), Next::Over);
+        self.past.record(self.me, &own.record);
         let before = self.view.set_allocation(self.me, id, None);
         self.names.allocation(self.me, before.as_deref(), None);
         if !planted(Bug::ClaimLeftBehind) {

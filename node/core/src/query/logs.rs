@@ -1,10 +1,61 @@
 //! Whose output is meant where people name a replica.
 
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::replica_text;
+use super::{node_name, replica_text};
 use crate::engine::Node;
+use crate::past::PastAllocation;
+
+/// An allocation that has run and is gone, or stopping.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+pub struct PastAllocationRow {
+    /// Its id, by which its output is read.
+    pub id: String,
+    /// `stack/service.slot`.
+    pub replica: String,
+    /// The name of its node.
+    pub node: String,
+    /// The revision that it ran.
+    pub revision: String,
+    /// How often it was restarted.
+    pub restarts: u32,
+}
+
+/// The allocations that this node saw end since its agent started, the newest claim first.
+#[must_use]
+pub fn past_allocations(node: &Node) -> Vec<PastAllocationRow> {
+    let stopping = node.view().nodes().iter().flat_map(|(at, known)| {
+        let has_run = |alloc: &&Allocation| alloc.phase == Phase::Stopping && alloc.endpoint.is_some();
+        known.allocations.values().map(|alloc| &**alloc).filter(has_run).map(|alloc| PastAllocation::new(*at, alloc))
+    });
+    // A record also leaves the view for a moment when its agent restarts.
+    let gone = node.past.iter().filter(|past| node.view().allocation(past.node, past.id).is_none());
+    let mut all: Vec<PastAllocation> = gone.cloned().chain(stopping).collect();
+    all.sort_by_key(|past| (Reverse(past.epoch), past.id));
+    all.dedup_by_key(|past| past.id);
+    let row = |past: PastAllocation| PastAllocationRow {
+        id: past.id.to_string(),
+        replica: replica_text(node, &past.replica),
+        node: node_name(node, past.node),
+        revision: past.revision.to_string(),
+        restarts: past.restarts,
+    };
+    all.into_iter().map(row).collect()
+}
+
+/// The node that has the output of a current or past allocation.
+#[must_use]
+pub fn node_of_allocation(node: &Node, id: AllocId) -> Option<NodeId> {
+    let current = node.view().nodes().iter().find(|(_, known)| known.allocations.contains_key(&id));
+    current.map(|(at, _)| *at).or_else(|| node.past.iter().find(|past| past.id == id).map(|past| past.node))
+}
 
 /// The allocation whose output is meant by a replica (`web.1` or `shop/web.1`), and its node: a live one before an ended
 /// one, then the newest claim. What a lost node says of its own is old: it may have ended elsewhere since. Who does not

@@ -39,7 +39,7 @@ pub use allocations::{allocations, allocations_of};
 pub use conflicts::{ConflictRow, FieldRow, VersionRow, conflict_named, conflicts};
 pub use directories::is_directory_needed;
 pub use flock::{Flock, FlockNode, FlockService, flock};
-pub use logs::logs_of;
+pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, rollouts, with_followers};
 pub use rows::{

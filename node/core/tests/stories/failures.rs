@@ -1,6 +1,7 @@
 //! What people are told about a replica that failed.
 
 use dunlin_core::face::DriverEvent;
+use dunlin_core::query;
 use dunlin_gossip::model::{DriverKind, Image, Service, Workload};
 
 use super::*;
@@ -109,5 +110,23 @@ fn container_that_loses_its_claim_at_once_gets_a_short_grace_period() {
         let first_grace = |f: &Flock| f.hosts.iter().find_map(|host| host.graces.first().copied());
         flock.until("one of them yields", 60, |f| first_grace(f).is_some());
         assert_eq!(first_grace(&flock), Some(Duration::from_secs(grace)));
+    }
+}
+
+#[test]
+fn every_node_finds_the_allocation_of_a_replaced_version() {
+    let mut flock = Flock::new(2);
+    let mut web = service(1);
+    flock.deploy(0, &[("web", web.clone())]);
+    flock.until("it is up", 5, |f| f.is_up("web", 1));
+    let (_, n) = flock.placed("web")[0];
+    let old = flock.hosts[n].starts[0].alloc;
+    web.spec.environment.insert("VERSION".into(), "2".into());
+    flock.deploy(0, &[("web", web)]);
+    flock.until("it is replaced", 10, |f| !f.hosts[n].running.contains_key(&old) && f.is_up("web", 1));
+    for node in flock.hosts.iter().filter_map(|host| host.node.as_ref()) {
+        let ids: Vec<String> = query::past_allocations(node).into_iter().map(|row| row.id).collect();
+        assert_eq!(ids, [old.to_string()]);
+        assert_eq!(query::node_of_allocation(node, old), Some(id(n)));
     }
 }

@@ -1,0 +1,31 @@
+//! `dunlin logs --previous`: the output of the allocation that each replica had before its current one.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{Output, print_all};
+use crate::args::Logs;
+use crate::client::Client;
+use crate::command::Done;
+use crate::command::listing::{after, matches, text};
+use crate::failure::{Failure, Kind};
+
+pub(super) fn run(client: &Client, args: &Logs) -> Done {
+    let rows: Vec<Value> = client.get(&after("allocations/past", args.at_least))?;
+    let is_meant = |replica: &str| args.what.is_empty() || args.what.iter().any(|what| matches(replica, what));
+    // The newest row of a replica comes first, and is inserted last.
+    let ids = rows.iter().rev().map(|row| (text(row, "replica"), text(row, "id")));
+    let ids: BTreeMap<String, String> = ids.filter(|(replica, _)| is_meant(replica)).collect();
+    if ids.is_empty() {
+        let what = if args.what.is_empty() { "any replica".to_owned() } else { args.what.join(" or ") };
+        let remedy = "try another node if this agent was restarted; dunlin logs shows restarts in place";
+        return Err(Failure::new(Kind::Failed, format!("this agent saw no allocation of {what} end"), remedy));
+    }
+    let are_several = ids.len() > 1;
+    let output = |(replica, id)| {
+        let mark = if are_several { format!("{replica} | ") } else { String::new() };
+        Output { replica, mark, tail: args.tail, id, had_ended: true, read: 0 }
+    };
+    print_all(client, ids.into_iter().map(output).collect(), false)
+}
