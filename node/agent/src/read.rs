@@ -13,6 +13,7 @@ use dunlin_gossip::wire::RecordId;
 use serde::Serialize;
 
 use crate::api::call::{Listing, Located, MeantNode, Namesakes, OutputOf, Question};
+use crate::api::queue::Rows;
 use crate::metrics;
 use crate::run::Agent;
 
@@ -22,24 +23,31 @@ const SHORTEST_ID: usize = 4;
 const MAX_NAMES: usize = 8;
 
 impl Agent {
-    /// A listing, as it is served.
-    pub(crate) fn list(&self, listing: Listing) -> Vec<u8> {
+    /// A snapshot of a listing's rows.
+    pub(crate) fn list(&self, listing: Listing) -> Rows {
         let node = &self.node;
         match listing {
-            Listing::Nodes => json(&query::nodes(node)),
-            Listing::Services => json(&query::services(node)),
-            Listing::Allocations => json(&query::allocations(node)),
-            Listing::PastAllocations => json(&query::past_allocations(node)),
-            Listing::Stacks => json(&query::stacks(node)),
-            Listing::Conflicts => json(&query::conflicts(node)),
-            Listing::Flock => json(&query::flock(node)),
-            Listing::Volumes => json(&query::volumes(node)),
-            Listing::Rollouts => json(&query::rollouts(node)),
-            Listing::Tokens => json(&query::tokens(node)),
-            Listing::Status => json(&self.sight()),
-            Listing::Metrics => metrics::text(&self.sight()).into_bytes(),
+            Listing::Nodes => rows(query::nodes(node)),
+            Listing::Services => rows(query::services(node)),
+            Listing::Allocations => rows(query::allocations(node)),
+            Listing::PastAllocations => rows(query::past_allocations(node)),
+            Listing::Stacks => rows(query::stacks(node)),
+            Listing::Conflicts => rows(query::conflicts(node)),
+            Listing::Flock => rows(query::flock(node)),
+            Listing::Volumes => rows(query::volumes(node)),
+            Listing::Rollouts => rows(query::rollouts(node)),
+            Listing::Tokens => rows(query::tokens(node)),
+            Listing::Status => rows(self.sight()),
+            Listing::Metrics => {
+                let sight = self.sight();
+                Box::new(move || metrics::text(&sight).into_bytes())
+            }
         }
     }
+}
+
+fn rows(rows: impl Serialize + Send + 'static) -> Rows {
+    Box::new(move || json(&rows))
 }
 
 pub(crate) fn json<T: Serialize>(rows: &T) -> Vec<u8> {

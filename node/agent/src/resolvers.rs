@@ -555,7 +555,9 @@ mod tests {
         let alone = Arc::new(Zone::new("dunlin.internal", "c1", 1));
         for look in ["at once", "come up"] {
             assert!(!step(looking.as_mut()).await);
-            let Ok(Call::Zone(back)) = calls.try_recv() else { panic!("it does not ask whom there is: {look}") };
+            let Some(Call::Zone(back)) = futures_util::FutureExt::now_or_never(calls.next()).flatten() else {
+                panic!("it does not ask whom there is: {look}")
+            };
             back.send(Arc::clone(&alone)).unwrap();
             resolvers.come_up();
             assert!(!step(looking.as_mut()).await);

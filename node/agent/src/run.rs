@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use crate::admit::{Certifier, Newcomer};
 use crate::api::call::Call;
+use crate::api::queue::{CallQueue, answer_listing};
 use crate::clock;
 use crate::custody::Custody;
 use crate::disk::{Disk, Progress};
@@ -100,7 +101,7 @@ enum Pending {
 pub(crate) struct Sources {
     pub(crate) net: mpsc::Receiver<NetEvent>,
     pub(crate) drivers: mpsc::Receiver<DriverEvent>,
-    pub(crate) calls: mpsc::Receiver<Call>,
+    pub(crate) calls: CallQueue,
     pub(crate) disk: watch::Receiver<Progress>,
     pub(crate) handed: mpsc::Receiver<Handed>,
     /// When certificates are looked at next.
@@ -220,7 +221,8 @@ impl Agent {
             let deadline = [self.node.next_deadline(), self.names.next()].into_iter().flatten().min();
             let wake = sources.next(asked, deadline, self.custody.pause()).await;
             let (what, began) = (wake.what(), clock::now());
-            if matches!(wake, Wake::Api(_)) {
+            let is_call = matches!(wake, Wake::Api(_));
+            if is_call {
                 self.watch.waiting = [sources.net.len(), sources.calls.len()];
             }
             let pulse = Arc::clone(&self.pulse);
@@ -234,6 +236,9 @@ impl Agent {
             self.watch.renewals(began, self.node.gossip().renewals());
             let took = clock::now().since(began);
             self.watch.turned(took);
+            if is_call {
+                sources.calls.note_spent(took);
+            }
             if took > SLOW_TURN {
                 tracing::warn!(ms = took.as_millis(), "a turn caused by {what} took long");
             }
@@ -313,7 +318,7 @@ impl Agent {
         // Whoever asked and has gone needs no answer.
         match call {
             Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, request),
-            Call::List(listing, back) => drop(back.send(self.list(listing))),
+            Call::List(listing, clients) => answer_listing(self.list(listing), clients),
             Call::Allocations(key, back) => drop(back.send(read::json(&query::allocations_of(&self.node, &key)))),
             Call::UnneededDirectories(idle, back) => drop(back.send(crate::directories::unneeded(&self.node, idle))),
             Call::Ask(question, back) => drop(back.send(read::question(&self.node, *question))),
@@ -473,7 +478,7 @@ impl Sources {
         tokio::select! {
             Some(event) = self.net.recv() => Wake::Net(event),
             Some(event) = self.drivers.recv() => Wake::Driver(event),
-            Some(call) = self.calls.recv() => Wake::Api(call),
+            Some(call) = self.calls.next() => Wake::Api(call),
             changed = self.disk.changed() => {
                 let mut progress = self.disk.borrow_and_update().clone();
                 if changed.is_err() {
@@ -499,7 +504,7 @@ mod tests {
     #[tokio::test]
     async fn a_disk_that_is_silent_for_good_has_failed() {
         let ((_net, net), (_drivers, drivers)) = (mpsc::channel(1), mpsc::channel(1));
-        let ((_calls, calls), (_handed, handed)) = (mpsc::channel(1), mpsc::channel(1));
+        let ((_door, calls), (_handed, handed)) = (crate::api::call::Door::new(), mpsc::channel(1));
         let (report, disk) = watch::channel(Progress::default());
         drop(report);
         let hour = Duration::from_secs(3_600);

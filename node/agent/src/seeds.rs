@@ -208,7 +208,7 @@ mod tests {
 
         let (door, mut calls) = Door::new();
         let somebody_is_lost = async {
-            while let Some(call) = calls.recv().await {
+            while let Some(call) = calls.next().await {
                 if let Call::Searchers(mut leads, back) = call {
                     leads.retain(|at| *at != living.local_addr());
                     back.send(Some(Searchers { alive: 2, leads })).expect("whoever asked waits");

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dunlin_core::face::{Problem, ProblemKind, Reply, Request};
 use dunlin_core::images::Pinning;
 use dunlin_core::query::ask::Change;
@@ -17,6 +18,7 @@ use dunlin_gossip::wire::RecordId;
 use dunlin_names::Zone;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
+use super::queue::CallQueue;
 use crate::commands::Wanted;
 use crate::doctor::Examined;
 use crate::seeds::Searchers;
@@ -111,8 +113,8 @@ pub(crate) type Followed = (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>);
 pub(crate) enum Call {
     /// For the core.
     Request(Asker, Request, oneshot::Sender<Reply>),
-    /// A listing, as JSON.
-    List(Listing, oneshot::Sender<Vec<u8>>),
+    /// A listing as it is served, for all these clients.
+    List(Listing, Vec<oneshot::Sender<Bytes>>),
     /// The allocations of one service, as JSON.
     Allocations(ServiceKey, oneshot::Sender<Vec<u8>>),
     /// Those of these replicas whose directories may be deleted.
@@ -165,9 +167,9 @@ pub(crate) struct Door {
 
 impl Door {
     /// A way to the loop, and the loop's end of it.
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Call>) {
+    pub(crate) fn new() -> (Self, CallQueue) {
         let (calls, queue) = mpsc::channel(QUEUE);
-        (Self { calls }, queue)
+        (Self { calls }, CallQueue::new(queue))
     }
 
     async fn ask<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Problem> {
@@ -190,8 +192,8 @@ impl Door {
         }
     }
 
-    pub(crate) async fn list(&self, listing: Listing) -> Result<Vec<u8>, Problem> {
-        self.ask(|back| Call::List(listing, back)).await
+    pub(crate) async fn list(&self, listing: Listing) -> Result<Bytes, Problem> {
+        self.ask(|back| Call::List(listing, vec![back])).await
     }
 
     pub(crate) async fn allocations_of(&self, service: ServiceKey) -> Result<Vec<u8>, Problem> {

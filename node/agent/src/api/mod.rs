@@ -9,6 +9,7 @@ mod deploy;
 mod exec;
 mod openapi;
 mod orders;
+pub(crate) mod queue;
 mod refusal;
 mod restart;
 mod routes;

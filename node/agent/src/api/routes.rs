@@ -118,10 +118,10 @@ where
 }
 
 async fn list(context: &Arc<Context>, listing: Listing, query: &Query) -> Result<Answer, Problem> {
-    let body = Bytes::from(match (listing, query.text("service")) {
-        (Listing::Allocations, Some(service)) => context.door.allocations_of(read::service_key(service)?).await?,
+    let body = match (listing, query.text("service")) {
+        (Listing::Allocations, Some(service)) => context.door.allocations_of(read::service_key(service)?).await?.into(),
         _ => context.door.list(listing).await?,
-    });
+    };
     if listing == Listing::Metrics {
         return Ok(whole("text/plain; version=0.0.4", body));
     }
