@@ -17,7 +17,7 @@ use crate::door::Door;
 use crate::event::Event;
 use crate::host::Host;
 use crate::inside::{rollout_order, taints};
-use crate::invariant::p2_unknown_kinds;
+use crate::invariant::{p2_unknown_kinds, p2_versions};
 use crate::net::HostNo;
 use crate::promise::{About, Promise};
 use crate::queue::{Nanos, SECOND};
@@ -68,7 +68,7 @@ pub(crate) struct Loop {
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
     requests: u64,
-    versions: u64,
+    pub(crate) versions: u64,
     pending: BTreeMap<u64, Pending>,
     /// Who wants to belong, by the host that was asked.
     pub(crate) doors: BTreeMap<HostNo, Door>,
@@ -236,7 +236,9 @@ impl World {
             let (stack, policies) = (stack(), policies(&scenario.services, hosts));
             let (waves, ack) = (scenario.waves.map(WaveLine::asked), Ack::Default);
             let request = Request::Deploy { stack, services, policies, waves, ack, timeout: PATIENCE };
-            self.write(*host, word, About::services(counts.into_keys().collect()), request);
+            let about = About::services(counts.into_keys().collect());
+            let replaces = p2_versions::held(self, *host, &about.services);
+            self.write(*host, word, About { replaces, ..about }, request);
         }
     }
 

@@ -28,11 +28,13 @@ pub(crate) struct About {
     pub(crate) orders: Option<NodeId>,
     /// The node that writes would drop fields that it does not know.
     pub(crate) drops: bool,
+    /// The versions that a deploy replaces at the node that accepts it.
+    pub(crate) replaces: Vec<(ServiceKey, u64)>,
 }
 
 impl About {
     pub(crate) const fn services(services: Vec<ServiceKey>) -> Self {
-        Self { services, rollouts: Vec::new(), orders: None, drops: false }
+        Self { services, rollouts: Vec::new(), orders: None, drops: false, replaces: Vec::new() }
     }
 
     pub(crate) fn rollout(service: ServiceKey) -> Self {
@@ -49,6 +51,8 @@ pub(crate) struct Promise {
     author: Actor,
     /// The services that it was about; none for a removal.
     pub(crate) services: Vec<ServiceKey>,
+    /// The versions that it replaced, if it is a deploy.
+    pub(crate) replaces: Vec<(ServiceKey, u64)>,
     /// The registers that it wrote.
     pub(crate) registers: Vec<RecordId>,
     /// Whose disks hold it for certain. Others may.
@@ -58,14 +62,14 @@ pub(crate) struct Promise {
 impl Promise {
     /// A write to all that it is about.
     pub(crate) fn new(by: HostNo, author: Actor, hlc: u64, about: About) -> Self {
-        let About { services, rollouts, orders, .. } = about;
+        let About { services, rollouts, orders, replaces, .. } = about;
         let is_of_stack = rollouts.is_empty() && orders.is_none();
         let whole = is_of_stack.then(|| RecordId::stack(&stack()));
         let rollouts = rollouts.iter().map(RecordId::rollout);
         let orders = orders.map(RecordId::node_orders);
         let named = services.iter().map(RecordId::service);
         let registers = whole.into_iter().chain(named).chain(rollouts).chain(orders).collect();
-        Self { hlc, by, author, services, registers, holders: BTreeSet::new() }
+        Self { hlc, by, author, services, replaces, registers, holders: BTreeSet::new() }
     }
 
     /// True if a register with these siblings holds it, or what was written by somebody who had seen it.

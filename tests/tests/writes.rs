@@ -116,3 +116,22 @@ fn a_write_says_on_which_disks_it_is() {
         if all.iter().all(|n| *n == 2) { Ok(()) } else { Err(format!("{all:?}")) }
     });
 }
+
+#[test]
+fn wait_fails_and_names_the_deploy_that_overtook_it() {
+    let cluster = Cluster::start(2);
+    let never_placed =
+        "services: {web: {command: sleep 100000, deploy: {placement: {constraints: [node.labels.a==b]}}}}";
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| cluster.deploy(0, never_placed, &["--wait", "--timeout", "120"]));
+        until("the first deploy to reach the other node", PATIENCE, || {
+            let rows = cluster.nodes[1].json(&["services"])?;
+            if rows[0].is_null() { Err(rows.to_string()) } else { Ok(()) }
+        });
+        assert!(cluster.deploy(1, &compose(1, "2", ""), &["--wait"]).status.success());
+        let first = first.join().expect("the command ends");
+        let said = text(&first.stderr);
+        assert_eq!(first.status.code(), Some(1), "{said}");
+        assert!(said.contains("shop/web was overtaken by revision") && said.contains("on n2"), "{said}");
+    });
+}

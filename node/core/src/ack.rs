@@ -4,7 +4,7 @@
 //! A write for all waits for those who were there when it began, for as long as they are. One for which nobody said how
 //! many shall have it waits for another node for as long as there is any.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -12,6 +12,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::face::PersistSeq;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{RevisionId, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant};
 
 use crate::face::{Ack, Admission, Problem, ProblemKind, Reply, RequestId, Written};
@@ -58,13 +59,14 @@ impl Write {
 
     /// What is known of it now.
     fn written(&self, me: NodeId, is_there: &impl Fn(NodeId) -> bool) -> Written {
-        let WriteWait { hlc, wanted, warnings, .. } = &self.asked;
+        let WriteWait { hlc, wanted, warnings, revisions, .. } = &self.asked;
         let all = || 1 + self.stored.len() + self.awaited.iter().filter(|node| is_there(**node)).count();
         Written {
             hlc: hlc.0,
             durable_on: core::iter::once(me).chain(self.stored.iter().copied()).collect(),
             wanted: if self.ack == Ack::All { u32::try_from(all()).unwrap_or(u32::MAX) } else { *wanted },
             warnings: warnings.clone(),
+            revisions: revisions.clone(),
         }
     }
 }
@@ -90,6 +92,7 @@ pub(crate) struct WriteWait {
     pub(crate) seq: PersistSeq,
     pub(crate) wanted: u32,
     pub(crate) warnings: Vec<String>,
+    pub(crate) revisions: BTreeMap<ServiceKey, RevisionId>,
 }
 
 impl Acks {
@@ -244,7 +247,8 @@ mod tests {
 
     fn acks(wanted: u32) -> Acks {
         let mut acks = Acks::new(ME);
-        let write = WriteWait { hlc: Hlc(7), seq: PersistSeq(3), wanted, warnings: Vec::new() };
+        let write =
+            WriteWait { hlc: Hlc(7), seq: PersistSeq(3), wanted, warnings: Vec::new(), revisions: BTreeMap::new() };
         acks.write(RequestId(1), Instant::from_millis(100), write);
         acks
     }
@@ -254,7 +258,8 @@ mod tests {
     }
 
     fn durable_on(nodes: &[NodeId], wanted: u32) -> Vec<(RequestId, Reply)> {
-        let written = Written { hlc: 7, durable_on: nodes.to_vec(), wanted, warnings: Vec::new() };
+        let written =
+            Written { hlc: 7, durable_on: nodes.to_vec(), wanted, warnings: Vec::new(), revisions: BTreeMap::new() };
         Vec::from([(RequestId(1), Reply::Written(written))])
     }
 

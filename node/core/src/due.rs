@@ -31,7 +31,7 @@ impl Node {
         // Before a node has found what it runs, and once it accepts nothing more, some deadlines count for nothing.
         let is_ordinary = self.start.is_adopted() && !self.failed && !self.left && self.leaving.is_none();
         // A change of an own allocation marks its replica, or is staged; a turn may have come by what was planned last.
-        let is_done = !self.schedule.has_dirty() && self.owned.staged.is_empty();
+        let is_done = !self.schedule.has_dirty() && self.owned.staged.is_empty() && !self.is_merge_due();
         // The wall clock may be set at any moment; waves are judged, and homes given up, whenever there is work.
         let is_settled = self.owned.vacant.is_empty() && self.owned.occupied.is_empty();
         let is_timed = !self.draining.has_deadline() && self.waves.is_empty() && is_settled;
@@ -39,6 +39,7 @@ impl Node {
     }
 
     fn work_on(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        self.merge_contested(now, wall);
         self.tell_moved_in(now, wall);
         self.move_out(now, wall);
         self.rollout_timers(now);
@@ -80,6 +81,7 @@ impl Node {
         let leaving = self.leaving.as_ref().filter(|_| !self.left).map(|leaving| leaving.deadline);
         let deadlines = [
             work_left,
+            self.is_merge_due().then_some(now),
             waiting,
             self.schedule.next_sweep(),
             self.schedule.turns.next_due(),

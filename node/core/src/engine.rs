@@ -32,6 +32,7 @@ use crate::job::Jobs;
 use crate::leave::Leaving;
 use crate::log::Log;
 use crate::majority::Majority;
+use crate::merge::Merges;
 use crate::names::{self, Names};
 use crate::past::Past;
 use crate::request::is_there;
@@ -82,6 +83,7 @@ pub struct Node {
     pub(crate) tokens: Tokens,
     pub(crate) waves: Waves,
     pub(crate) majority: Majority,
+    pub(crate) merges: Merges,
     /// When something is due, gossip and own allocations left out.
     pub(crate) wake: Option<Instant>,
     /// When one of our allocations is to be looked after.
@@ -150,6 +152,7 @@ impl Node {
         view.set_header(me, Some(Arc::new(config.header.clone())));
         let start = Start::new(&gossip, me, now);
         let majority = Majority::new(gossip.state(), me, now);
+        let merges = Merges::load(gossip.state(), me);
         Self {
             config,
             me,
@@ -179,6 +182,7 @@ impl Node {
             tokens: Tokens::new(now),
             waves: Waves::default(),
             majority,
+            merges,
             wake: Some(now),
             own_wake: None,
         }
@@ -371,6 +375,7 @@ impl Node {
         }
         self.mark_unwanted(id);
         self.mark_contested(id);
+        self.merges.on_changed(self.gossip.state(), id, self.me);
         self.tell_of_foreign_fields(id);
     }
 

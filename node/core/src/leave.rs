@@ -4,6 +4,7 @@
 //! Whoever removes a node writes one fact, which no later word takes back; the removed node's claims are void for everybody
 //! else from then on.
 
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
 use dunlin_gossip::face::{GossipEvent, GossipOutput, MemberReason, MemberState, NoticeLevel};
@@ -93,7 +94,7 @@ impl Node {
         };
         let lost = self.lost_with(node).into_iter().chain(self.majority_lost_with(node));
         let warnings = self.absent(keep.ack, Some(node)).into_iter().chain(lost).collect();
-        let write = WriteWait { hlc, seq, wanted, warnings };
+        let write = WriteWait { hlc, seq, wanted, warnings, revisions: BTreeMap::new() };
         self.acks.write(id, Acks::deadline(now, keep.timeout), write);
         Ok(())
     }

@@ -9,22 +9,21 @@ use dunlin_gossip::face::{MemberState, PersistSeq};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Asker, Attached, Removal, RemovalKind, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackManifest,
-    StackName, Tail, Waves,
+    Asker, Attached, Removal, RemovalKind, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
+    StackManifest, StackName, Tail, Waves,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{self, Class, Kind, RecordId, codec};
+use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
 
 use crate::ack::{Acks, WriteWait};
 use crate::admit;
 use crate::engine::Node;
 use crate::face::{Ack, Output, Outputs, Problem, ProblemKind, Reply, Request, RequestId, Written};
 use crate::majority;
-use crate::never::never;
 use crate::query::{ask, trust};
 use crate::single::merged;
 use crate::tokens;
-use crate::view::{View, manifests};
+use crate::view::{View, manifests, service_key};
 
 /// Records of one batch: a register, and its new value or none.
 pub(crate) type Batch = Vec<(RecordId, Option<Vec<u8>>)>;
@@ -65,6 +64,7 @@ impl Node {
         wall: Wall,
         out: &mut Outputs,
     ) {
+        self.merge_before(&request, now, wall);
         let done = self.request(id, asker, request, now, wall);
         if let Err(reply) = done {
             out.push(Output::Reply(id, reply));
@@ -94,8 +94,8 @@ impl Node {
                 self.write(asked(Vec::new()), self.dropping(&service)?, Keep { ack, timeout }, now, wall)
             }
             Request::Scale { service, replicas, ack, timeout } => {
-                let batch = self.scaling(&service, replicas, wall)?;
-                self.edit(asked(Vec::new()), batch, Keep { ack, timeout }, now, wall)
+                let (batch, warnings) = self.scaling(&service, replicas, wall)?;
+                self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Restart { services, ack, timeout } => {
                 let (batch, warnings) = self.restarting(&services, wall)?;
@@ -184,17 +184,29 @@ impl Node {
         if self.leaving.is_some() {
             return Err(problem(ProblemKind::Unavailable, "this node is leaving the cluster; ask another node"));
         }
+        let revisions = self.revisions_of(&batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gouts);
         let (hlc, seq) = written.map_err(|error| {
             let is_pace = matches!(error, WriteError::TooFast { .. });
             let kind = if is_pace { ProblemKind::TooMany } else { ProblemKind::Unavailable };
             problem(kind, &error.to_string())
         })?;
-        let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings };
+        let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings, revisions };
         self.acks.write(asked.id, Acks::deadline(now, keep.timeout), wait);
         self.note_ack(keep.ack);
         self.await_copies(now);
         Ok(())
+    }
+
+    /// The revision of each service that a batch writes or stages.
+    fn revisions_of(&self, batch: &Batch) -> BTreeMap<ServiceKey, RevisionId> {
+        let services = batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED));
+        let revision = |(id, payload): &(RecordId, Option<Vec<u8>>)| {
+            let key = service_key(&id.key)?;
+            let revision = self.revision_of_bytes(&key, payload.as_ref()?);
+            Some((key, revision))
+        };
+        services.filter_map(revision).collect()
     }
 
     /// Notes in which words the last write was asked for.
@@ -307,47 +319,6 @@ impl Node {
         let newest = self.manifest(stack).deployed.max(staged);
         let deployed = stamp.max(Hlc(newest.0.saturating_add(1)));
         StackManifest { deployed, services, attached: Tail::default() }
-    }
-
-    fn scaling(&self, key: &ServiceKey, replicas: u32, wall: Wall) -> Result<Batch, Reply> {
-        let unknown = || problem(ProblemKind::NotFound, &alloc::format!("there is no service {key}"));
-        let force = self.view.services().get(key).ok_or_else(unknown)?;
-        self.without_wave(&key.stack, "deploy with --activate")?;
-        // Of what its author asked for last, which need not be on disk yet, nor in force after a failure, and as he
-        // wrote it: other bytes would be another revision.
-        let held = self.gossip.state().upcoming_value(&RecordId::service(key)).ok_or_else(unknown)?;
-        let asked = held.read_as().unwrap_or_else(|| (*force.service).clone());
-        let Some(mut mode) = asked.mode.with_count(replicas) else {
-            let text = alloc::format!("{key} is global: it runs once on each node and cannot be scaled");
-            return Err(problem(ProblemKind::BadRequest, &text));
-        };
-        if mode.cron().is_some()
-            && let Some(job) = mode.job_mut()
-        {
-            // Runs that have been due are as they were.
-            job.since = self.stamp(wall);
-        }
-        admit::replicas(key, mode).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
-        let stacked =
-            self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
-        let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();
-        stacked.insert(key.service.clone(), Service { mode, spec: asked.spec.clone() });
-        if let Some(fault) = never(Some(&key.stack), &stacked).iter().find(|fault| fault.service == key.service) {
-            let text = alloc::format!("{key}: {}; {}", fault.what, fault.remedy);
-            return Err(problem(ProblemKind::BadRequest, &text));
-        }
-        let written = held.payload().and_then(wire::specification);
-        let mut payload = codec::encode(&mode);
-        payload.extend(written.map_or_else(|| codec::encode(&force.service.spec), <[u8]>::to_vec));
-        let (stamp, mut manifest) = (self.stamp(wall), self.manifest(&key.stack));
-        manifest.services.insert(key.service.clone(), stamp);
-        let mut batch = Batch::from([(RecordId::service(key), Some(payload))]);
-        if let Some(rollout) = self.scaled_rollout(key, replicas, stamp) {
-            batch.extend(rollout);
-            manifest.attached.rollouts.insert(key.service.clone(), stamp);
-        }
-        batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
-        Ok(batch)
     }
 
     pub(crate) fn removal(&self, stack: &StackName) -> Result<Batch, Reply> {

@@ -10,6 +10,7 @@ pub(crate) mod p2_disk_first;
 pub(crate) mod p2_durability;
 mod p2_last_word;
 pub(crate) mod p2_unknown_kinds;
+pub(crate) mod p2_versions;
 pub(crate) mod p3_crons;
 mod p3_dependencies;
 pub(crate) mod p3_drain;
@@ -285,6 +286,9 @@ impl World {
             self.violation(broken.invariant, broken.detail);
         }
         if let Err(broken) = p2_durability::check(self) {
+            self.violation(broken.invariant, broken.detail);
+        }
+        if let Err(broken) = p2_versions::check(self) {
             self.violation(broken.invariant, broken.detail);
         }
         if let Err(broken) = p2_unknown_kinds::check(self) {

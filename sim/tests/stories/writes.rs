@@ -43,6 +43,35 @@ stories! {
             .settle("60s", [])
     }
 
+    /// A pipeline deploys on one side of a cut while an autoscaler goes on scaling on the other.
+    scaling_across_a_cut_keeps_the_deployed_version {
+        Story::flock(4)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 2}")
+            .at("2s").deploy([0])
+            .at("10s").cut(Cut::Apart, [2, 3])
+            .at("13s").deploy([0])
+            .at("15s").scale("web", 4, [2])
+            .at("17s").scale("web", 3, [3])
+            .at("25s").heal([])
+            .at("60s").scale("web", 5, [2])
+            .settle("60s", [])
+    }
+
+    /// A pipeline and an autoscaler write the same service in the same millisecond, at different nodes.
+    scaling_at_the_moment_of_a_deploy_keeps_the_deployed_version {
+        Story::flock(4)
+            .start(Start::Joined)
+            .service("{name: web, replicas: 2}")
+            .at("2s").deploy([0])
+            .at("10s").deploy([0])
+            .at("10s").scale("web", 4, [2])
+            .at("20s").deploy([2])
+            .at("20s").scale("web", 3, [0])
+            .at("30s").scale("web", 5, [1])
+            .settle("60s", [])
+    }
+
     /// A host's clock is ten minutes ahead for a while. It accepts no deploy, and says that this is why (a jump so far must show
     /// that); another host accepts the next one.
     whose_clock_is_off_accepts_no_writes {

@@ -221,9 +221,10 @@ pub(super) async fn written(context: &Arc<Context>, by: &Asker, request: Request
 /// Makes a write, and tells what is known of it.
 pub(super) async fn keep(context: &Context, by: &Asker, request: Request) -> Result<WrittenBody, Problem> {
     match context.door.request(by.clone(), request).await? {
-        Reply::Written(Written { hlc, durable_on, wanted, warnings }) => {
+        Reply::Written(Written { hlc, durable_on, wanted, warnings, revisions }) => {
+            let revisions = revisions.iter().map(|(key, id)| (key.to_string(), id.to_string())).collect();
             let durable_on = context.door.names(durable_on).await?;
-            Ok(WrittenBody { hlc, durable_on, wanted, warnings })
+            Ok(WrittenBody { hlc, durable_on, wanted, warnings, revisions })
         }
         other => Err(fault(&other)),
     }

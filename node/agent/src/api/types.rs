@@ -378,6 +378,9 @@ pub struct WrittenBody {
     pub wanted: u32,
     /// What the author should know.
     pub warnings: Vec<String>,
+    /// The revision of each service that it wrote, by `stack/service`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub revisions: BTreeMap<String, String>,
 }
 
 impl WrittenBody {
@@ -468,7 +471,7 @@ mod tests {
 
     fn written(hlc: u64, durable_on: &[&str]) -> WrittenBody {
         let durable_on = durable_on.iter().map(|name| (*name).to_owned()).collect();
-        WrittenBody { hlc, durable_on, wanted: 2, warnings: vec![hlc.to_string()] }
+        WrittenBody { hlc, durable_on, wanted: 2, warnings: vec![hlc.to_string()], revisions: BTreeMap::new() }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
+use dunlin_agent::api::types::WrittenBody;
 use dunlin_compose::Project;
 use dunlin_gossip::model::{FailureAction, ServiceName};
 use serde_json::Value;
@@ -65,13 +66,19 @@ impl Awaited {
     /// Waits until every replica is ready at the new revision, no failure counts any more, and every job is complete.
     ///
     /// # Errors
-    /// Something has failed or went back, or time is up.
-    pub(super) fn wait(&self, client: &Client, hlc: u64, started: Instant, within: Duration) -> Result<(), Failure> {
+    /// Something has failed or went back, another write has overtaken this one, or time is up.
+    pub(super) fn wait(
+        &self,
+        client: &Client,
+        written: &WrittenBody,
+        started: Instant,
+        within: Duration,
+    ) -> Result<(), Failure> {
         let show = std::io::stderr().is_terminal();
         let (mut shown, mut ready_at) = (String::new(), None);
         loop {
             let looked = Instant::now();
-            let (open, monitor) = self.look(client, hlc)?;
+            let (open, monitor) = self.look(client, written)?;
             // An agent of many services has more to do than to answer this.
             let pause = (looked.elapsed() * 4).clamp(LOOK, LONGEST_PAUSE);
             ready_at = if open.is_empty() { ready_at.or_else(|| Some(Instant::now())) } else { None };
@@ -98,15 +105,21 @@ impl Awaited {
     ///
     /// # Errors
     /// Something has failed, went back, or will not go on by itself.
-    fn look(&self, client: &Client, hlc: u64) -> Result<(Vec<Open>, Duration), Failure> {
+    fn look(&self, client: &Client, written: &WrittenBody) -> Result<(Vec<Open>, Duration), Failure> {
         // Before all else: until its end the revisions before may be in force.
         if let Some(text) = wave(client, &self.stack)? {
             return Ok((vec![Open { text, see: "ps" }], Duration::ZERO));
         }
+        let hlc = written.hlc;
         let (services, rollouts) = (by_service(client, "services", hlc)?, by_service(client, "rollouts", hlc)?);
         let (mut open, mut longest) = (Vec::new(), Duration::ZERO);
         for (service, monitor) in &self.services {
-            let Some((row, rollout)) = services.get(service).zip(rollouts.get(service)) else {
+            // An agent of an older build does not say which revisions it wrote.
+            let is_in_force = match written.revisions.get(service) {
+                Some(revision) => check_revision(service, revision, hlc, rollouts.get(service))?,
+                None => true,
+            };
+            let Some((row, rollout)) = services.get(service).zip(rollouts.get(service)).filter(|_| is_in_force) else {
                 open.push(Open { text: format!("{service} not seen yet"), see: "ps" });
                 continue;
             };
@@ -129,6 +142,26 @@ impl Awaited {
 fn by_service(client: &Client, listing: &str, hlc: u64) -> Result<BTreeMap<String, Value>, Failure> {
     let rows: Vec<Value> = patiently(client, &after(listing, Some(hlc)))?;
     Ok(rows.into_iter().map(|row| (text(&row, "service"), row)).collect())
+}
+
+/// True if a service is wanted at the revision that the write with stamp `hlc` gave it. False if that is yet to come.
+///
+/// # Errors
+/// A later write has replaced or removed the service.
+fn check_revision(service: &str, revision: &str, hlc: u64, rollout: Option<&Value>) -> Result<bool, Failure> {
+    let remedy = "dunlin conflicts shows concurrent writes; deploy again if this version should run";
+    let Some(rollout) = rollout else {
+        let what = format!("{service} was overtaken: another deploy or `dunlin rm` has removed it");
+        return Err(Failure::new(Kind::Failed, what, remedy));
+    };
+    let (asked, written) = (text(rollout, "asked"), &rollout["written"]);
+    if asked == revision || number(written, "hlc") < hlc {
+        return Ok(asked == revision);
+    }
+    let author = written["author"].as_str().filter(|author| !author.is_empty());
+    let (by, node) = (author.map(|author| format!(" by {author}")).unwrap_or_default(), text(written, "node"));
+    let what = format!("{service} was overtaken by revision {asked}, written{by} on {node}");
+    Err(Failure::new(Kind::Failed, what, remedy))
 }
 
 /// What is waited for of a service, by its row and that of its rollout; none if there is nothing left.
@@ -202,6 +235,21 @@ mod tests {
     /// What is waited for, and whom to ask why; or what has failed.
     fn told(open: Result<Option<Open>, Failure>) -> Result<Option<(String, &'static str)>, String> {
         open.map(|open| open.map(|open| (open.text, open.see))).map_err(|failure| failure.what().to_owned())
+    }
+
+    #[test]
+    fn wait_fails_only_once_a_later_write_replaces_or_removes_the_revision() {
+        let check = |asked: &str, written: Value| {
+            let rollout = json!({"asked": asked, "written": written});
+            check_revision("s/w", "ours", 7, Some(&rollout)).map_err(|failure| failure.what().to_owned())
+        };
+        let by_bob = |hlc: u64| json!({"hlc": hlc, "author": "bob", "node": "n2"});
+        assert_eq!(check("ours", by_bob(9)), Ok(true), "a scaling keeps the revision");
+        assert_eq!(check("old", by_bob(5)), Ok(false), "the end of a first wave is on its way");
+        assert_eq!(check("old", Value::Null), Ok(false), "a merge is on its way");
+        let overtaken = "s/w was overtaken by revision theirs, written by bob on n2";
+        assert_eq!(check("theirs", by_bob(9)), Err(overtaken.to_owned()));
+        assert!(check_revision("s/w", "ours", 7, None).is_err_and(|failure| failure.what().contains("removed")));
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let written: WrittenBody = client.post("deploy", &body, within)?;
     let code = write::report(&written, &format!("stack {stack} accepted"), args.json)?;
     if let Some(awaited) = awaited {
-        awaited.wait(client, written.hlc, started, within)?;
+        awaited.wait(client, &written, started, within)?;
     } else if !args.json {
         eprintln!("watch it with: dunlin ps {stack}");
     }

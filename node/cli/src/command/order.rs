@@ -222,7 +222,8 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("dunlin-empty-{}", std::process::id()));
         let mut heard = BTreeSet::new();
         let _asked = agent(&dir, move |asked| (!heard.insert(asked.to_owned())).then(|| "[]".to_owned()));
-        let written = WrittenBody { hlc: 7, durable_on: Vec::new(), wanted: 0, warnings: Vec::new() };
+        let written =
+            WrittenBody { hlc: 7, durable_on: Vec::new(), wanted: 0, warnings: Vec::new(), revisions: [].into() };
         let node = OrderedNode { id: "1".to_owned(), name: "oslo".to_owned(), written };
         let waited = until_empty(&Client::new(&dir), &node, Instant::now(), Duration::from_secs(60));
         assert!(waited.is_ok(), "{waited:?}");

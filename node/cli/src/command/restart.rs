@@ -27,7 +27,7 @@ pub(super) fn run(client: &Client, args: &Restart) -> Done {
     };
     if args.wait {
         for awaited in Awaited::restarted(client, written.hlc, services)? {
-            awaited.wait(client, written.hlc, started, within)?;
+            awaited.wait(client, written, started, within)?;
         }
     } else if !args.json {
         eprintln!("watch it with: dunlin rollout status");

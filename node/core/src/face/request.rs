@@ -254,7 +254,7 @@ pub enum Reply {
 }
 
 /// What is known of a write.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Written {
     /// Its stamp, as an integer; `--at-least` takes it at any node.
     pub hlc: u64,
@@ -264,6 +264,8 @@ pub struct Written {
     pub wanted: u32,
     /// What the author should know (a constraint that no node meets now, a request larger than any node).
     pub warnings: Vec<String>,
+    /// The revision of each service that it wrote.
+    pub revisions: BTreeMap<ServiceKey, RevisionId>,
 }
 
 /// What a newcomer starts with.

@@ -41,7 +41,7 @@ pub use directories::is_directory_needed;
 pub use flock::{Flock, FlockNode, FlockService, flock};
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
-pub use rollouts::{FailureRow, RevisionRow, RolloutRow, rollouts, with_followers};
+pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
 pub use rows::{
     AllocationRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow,
     WaveRow,

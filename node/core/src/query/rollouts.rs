@@ -31,6 +31,8 @@ pub struct RolloutRow {
     pub revision: String,
     /// The one that was asked for; another one where that failed.
     pub asked: String,
+    /// The write that asked for it; null while a deploy waits to be merged with a concurrent scaling or restart.
+    pub written: Option<WriteRow>,
     /// The one before, as far as it is known.
     pub from: Option<String>,
     /// Slots that are ready at the revision in force, or ended there well for good; of a job, that have finished.
@@ -56,6 +58,17 @@ pub struct RolloutRow {
     pub failures: Vec<FailureRow>,
     /// The revisions that there are, the newest first.
     pub revisions: Vec<RevisionRow>,
+}
+
+/// The last write of a service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
+pub struct WriteRow {
+    /// Its stamp.
+    pub hlc: u64,
+    /// The user who asked for it; empty if the node wrote it by itself.
+    pub author: String,
+    /// The name of the node that accepted it.
+    pub node: String,
 }
 
 /// A replica that failed its new revision.
@@ -143,6 +156,7 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
         state,
         revision: force.revision.to_string(),
         asked: asked.to_string(),
+        written: last_write(node, key),
         from: order.and_then(|order| order.from).map(|from| from.to_string()),
         updated,
         replicas: wanted.len(),
@@ -156,6 +170,12 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
         failures,
         revisions: revisions(node, key, force, asked),
     }
+}
+
+fn last_write(node: &Node, key: &ServiceKey) -> Option<WriteRow> {
+    let record = node.gossip().state().value(&RecordId::service(key)).filter(|_| !node.awaits_merge(key))?;
+    let author = record.asker().to_string();
+    Some(WriteRow { hlc: record.hlc().0, author, node: node_name(node, record.author()?.node) })
 }
 
 /// Names a replica of the revision in force that has crashed, turned unhealthy or failed for good, with the reason.

@@ -211,12 +211,13 @@ impl Node {
     fn put_aside(&self, key: &ServiceKey, to: RevisionId, from: Option<RevisionId>, batch: &mut Batch) {
         let Some((asked, replaced)) = self.last_asked(key) else { return };
         let state = self.gossip.state();
-        let again = from.map(|from| RecordId::revision(key, from));
+        let again = from.filter(|from| *from != asked || asked == to).map(|from| RecordId::revision(key, from));
         let held = again.and_then(|id| Some((state.upcoming_value(&id)?.payload()?.to_vec(), id)));
         batch.extend(held.map(|(payload, id)| (id, Some(payload))));
         let aside = RecordId::revision(key, asked);
         let is_kept = state.upcoming_value(&aside).is_some();
-        if asked != to && !is_kept {
+        // Also if it is kept already: a merge learns from this record which value the batch replaced.
+        if asked != to {
             batch.extend(replaced.payload().map(|payload| (aside, Some(payload.to_vec()))));
         }
         let force = self.view.services().get(key).map(|force| force.revision);
@@ -231,7 +232,8 @@ impl Node {
         let (spare, mut kept): (Vec<_>, Vec<_>) = all.partition(|(_, revision)| is_spare(*revision));
         kept.sort_unstable();
         let surplus = (kept.len() + usize::from(asked != to && !is_kept)).saturating_sub(MAX_KEPT);
-        let too_old = kept.into_iter().filter(|(_, revision)| Some(*revision) != force).take(surplus);
+        let too_old =
+            kept.into_iter().filter(|(_, revision)| ![force, Some(asked)].contains(&Some(*revision))).take(surplus);
         batch.extend(spare.into_iter().chain(too_old).map(|(_, revision)| (RecordId::revision(key, revision), None)));
         let void = self.view.failed(key).filter(|(_, failure)| failure.revision != to);
         batch.extend(void.map(|(register, _)| (register.clone(), None)));

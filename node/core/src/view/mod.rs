@@ -37,7 +37,7 @@ pub use job::Tally;
 pub use node::{Known, NodeView, held, offered};
 pub use refusal::RefusalView;
 
-pub(crate) use apply::{Change, ServiceChange, manifests};
+pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
 pub(crate) use orders::{Custody, merged_orders};
 pub(crate) use refusal::Refusing;
 pub(crate) use rollout::{is_lone, merged_rollout};

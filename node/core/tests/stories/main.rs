@@ -18,6 +18,7 @@ mod orders;
 mod peers;
 mod placing;
 mod ports;
+mod races;
 mod readiness;
 mod removal;
 mod restarts;

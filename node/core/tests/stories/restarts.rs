@@ -299,9 +299,7 @@ fn an_order_that_lost_is_shown_and_one_that_another_fulfils_is_not() {
     assert_eq!(heal(&mut flock), None);
     part(&mut flock);
     written(&restart(&mut flock, 0, "web"));
-    let scale = Request::Scale { service: key("web"), replicas: 2, ack: Ack::Default, timeout: TIMEOUT };
-    let scaled = flock.request(1, scale);
-    written(&flock.reply(scaled));
+    written(&flock.deploy(1, &[("web", service(2))]));
     let versions = heal(&mut flock).expect("the order is not in force").versions;
     let lost = versions[1].difference.iter().find(|field| field.field == "started anew").expect("it says so");
     assert!(lost.here > lost.in_force && lost.here.as_ref().is_some_and(|at| at.ends_with('Z')), "{lost:?}");

@@ -1,0 +1,86 @@
+//! What `dunlin scale` writes: the service with another count, and its specification byte for byte.
+//!
+//! A scaling that races with a deploy therefore repeats the old specification. [`crate::merge`] repairs that.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{Service, ServiceKey, ServiceName};
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{self, Record, RecordId, codec};
+
+use crate::admit;
+use crate::engine::Node;
+use crate::face::{ProblemKind, Reply};
+use crate::never::never;
+use crate::request::{Batch, problem};
+
+impl Node {
+    /// The batch that scales a service, and warnings for its author.
+    pub(crate) fn scaling(&self, key: &ServiceKey, replicas: u32, wall: Wall) -> Result<(Batch, Vec<String>), Reply> {
+        self.view.services().get(key).ok_or_else(|| unknown(key))?;
+        self.without_wave(&key.stack, "deploy with --activate")?;
+        // The last write counts, even if it is not on disk yet or was rolled back.
+        let (state, register) = (self.gossip.state(), RecordId::service(key));
+        let held = state.upcoming_value(&register).ok_or_else(|| unknown(key))?;
+        let (stamp, mut manifest) = (self.stamp(wall), self.manifest(&key.stack));
+        let payload = self.scale_value(key, &held, replicas, stamp)?;
+        let is_rival = |other: &Record| specification(other).is_some_and(|spec| Some(spec) != specification(&held));
+        let has_conflict = self.conflict_about(&register).is_some() && state.upcoming(&register).iter().any(is_rival);
+        let warning = has_conflict.then(|| format!("{key} had conflicting versions; scaling keeps the one in force"));
+        manifest.services.insert(key.service.clone(), stamp);
+        let mut batch = Batch::from([(register, Some(payload))]);
+        if let Some(rollout) = self.scaled_rollout(key, replicas, stamp) {
+            batch.extend(rollout);
+            manifest.attached.rollouts.insert(key.service.clone(), stamp);
+        }
+        batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
+        Ok((batch, warning.into_iter().collect()))
+    }
+
+    /// The value of a service's record with another count. Refused if the service cannot have that many replicas.
+    pub(crate) fn scale_value(
+        &self,
+        key: &ServiceKey,
+        held: &Record,
+        replicas: u32,
+        stamp: Hlc,
+    ) -> Result<Vec<u8>, Reply> {
+        let force = self.view.services().get(key).ok_or_else(|| unknown(key))?;
+        let asked = held.read_as().unwrap_or_else(|| (*force.service).clone());
+        let Some(mut mode) = asked.mode.with_count(replicas) else {
+            let text = format!("{key} is global: it runs once on each node and cannot be scaled");
+            return Err(problem(ProblemKind::BadRequest, &text));
+        };
+        if mode.cron().is_some()
+            && let Some(job) = mode.job_mut()
+        {
+            // Runs that were due already keep their count.
+            job.since = stamp;
+        }
+        admit::replicas(key, mode).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
+        let stacked =
+            self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
+        let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();
+        stacked.insert(key.service.clone(), Service { mode, spec: asked.spec });
+        if let Some(fault) = never(Some(&key.stack), &stacked).iter().find(|fault| fault.service == key.service) {
+            return Err(problem(ProblemKind::BadRequest, &format!("{key}: {}; {}", fault.what, fault.remedy)));
+        }
+        // Encoding the specification again could give other bytes, and so another revision.
+        let mut payload = codec::encode(&mode);
+        payload.extend(specification(held).map_or_else(|| codec::encode(&force.service.spec), <[u8]>::to_vec));
+        Ok(payload)
+    }
+}
+
+/// The bytes of the specification in a service's record; none for a removal.
+pub(crate) fn specification(record: &Record) -> Option<&[u8]> {
+    record.payload().and_then(wire::specification)
+}
+
+fn unknown(key: &ServiceKey) -> Reply {
+    problem(ProblemKind::NotFound, &format!("there is no service {key}"))
+}

@@ -1,0 +1,50 @@
+//! P2 for two kinds of writers on one service: a scaling never brings back a version that an acknowledged deploy replaced.
+//!
+//! `p2_durability` cannot see that, since the next scaling has seen both writes and so supersedes the deploy. Timelines
+//! with a rollback, a removal or waves are left out: there a replaced version may rightly stay or return. So are drawn
+//! scenarios, whose three-way conflicts no node merges.
+
+use dunlin_core::Node;
+use dunlin_gossip::model::{Service, ServiceKey};
+use dunlin_gossip::wire::RecordId;
+
+use super::Broken;
+use crate::inside;
+use crate::net::HostNo;
+use crate::promise::Promise;
+use crate::scenario::{Action, Step};
+use crate::workload::Behaviour;
+use crate::world::World;
+
+/// The versions of these services that a host holds and that are older than the file which operators deploy now.
+pub(crate) fn held(world: &World, host: HostNo, services: &[ServiceKey]) -> Vec<(ServiceKey, u64)> {
+    let Some(node) = world.hosts.get(host as usize).and_then(|host| host.node.as_ref()) else { return Vec::new() };
+    let versions = services.iter().filter_map(|key| Some((key.clone(), version(node, key)?)));
+    versions.filter(|(_, version)| *version < world.operator.versions).collect()
+}
+
+fn version(node: &Node, key: &ServiceKey) -> Option<u64> {
+    let service: Service = inside::value(node, &RecordId::service(key))?.read_as()?;
+    Some(Behaviour::of(&service.spec.workload).version)
+}
+
+/// Checks every node at the end of a run.
+pub(super) fn check(world: &World) -> Result<(), Broken> {
+    let may_return = |step: &Step| matches!(step.action, Action::Remove { .. } | Action::Rollout { .. });
+    let scenario = &world.scenario;
+    if scenario.may_miss || scenario.waves.is_some() || scenario.timeline.iter().any(may_return) {
+        return Ok(());
+    }
+    let is_kept = |promise: &&Promise| promise.holders.iter().any(|no| world.judged().any(|host| host.no == *no));
+    for promise in world.operator.promises.iter().filter(is_kept) {
+        for (key, replaced) in &promise.replaces {
+            let holds_it = |node: &Node| version(node, key) == Some(*replaced);
+            if let Some(host) = world.judged().find(|host| host.node.as_deref().is_some_and(holds_it)) {
+                let (no, by) = (host.no, promise.by);
+                let detail = format!("host {no} has version {replaced} of {key}, which a deploy at host {by} replaced");
+                return Err(Broken { invariant: "p2-durability", detail });
+            }
+        }
+    }
+    Ok(())
+}
