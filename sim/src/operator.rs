@@ -235,7 +235,15 @@ impl World {
             }
             let (stack, policies) = (stack(), policies(&scenario.services, hosts));
             let (waves, ack) = (scenario.waves.map(WaveLine::asked), Ack::Default);
-            let request = Request::Deploy { stack, services, policies, waves, ack, timeout: PATIENCE };
+            let request = Request::Deploy {
+                stack,
+                services,
+                policies,
+                waves,
+                options: Default::default(),
+                ack,
+                timeout: PATIENCE,
+            };
             let about = About::services(counts.into_keys().collect());
             let replaces = p2_versions::held(self, *host, &about.services);
             self.write(*host, word, About { replaces, ..about }, request);
@@ -432,7 +440,8 @@ impl World {
         let id = self.operator.ask(Pending::Loop { host });
         let services = BTreeMap::from([(name, service)]);
         let (policies, ack) = (BTreeMap::new(), Ack::Nodes(1));
-        let request = Request::Deploy { stack, services, policies, waves, ack, timeout: PATIENCE };
+        let request =
+            Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout: PATIENCE };
         self.feed(host, Input::Request(id, Asker::new("nobody"), Box::new(request)));
     }
 

@@ -157,8 +157,15 @@ impl Prelude<'_> {
         let base = base(&self.world.hosts, self.held.clone());
         let mut agent = Agent::boot(&base, 0, self.world);
         let host = self.world.hosts.first_mut()?;
-        let deploy =
-            Request::Deploy { stack: stack(), services, policies, waves: None, ack: Ack::Default, timeout: ALONE };
+        let deploy = Request::Deploy {
+            stack: stack(),
+            services,
+            policies,
+            waves: None,
+            options: Default::default(),
+            ack: Ack::Default,
+            timeout: ALONE,
+        };
         agent.take(host, Input::Request(RequestId(0), Asker::default(), Box::new(deploy)));
         let written = agent.written;
         let hlc = written.iter().filter(|record| record.id().kind == Kind::SERVICE).map(Record::hlc).max()?;

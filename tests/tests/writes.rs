@@ -135,3 +135,22 @@ fn wait_fails_and_names_the_deploy_that_overtook_it() {
         assert!(said.contains("shop/web was overtaken by revision") && said.contains("on n2"), "{said}");
     });
 }
+
+#[test]
+fn second_project_in_a_folder_of_the_same_name_needs_replace() {
+    let (cluster, root) = (Cluster::start(1), tempfile::tempdir().expect("a folder"));
+    let deploy = |project: &str, more: &[&str]| {
+        let file = root.path().join(project).join("deploy/compose.yaml");
+        std::fs::create_dir_all(file.parent().expect("it has a folder")).expect("a folder");
+        std::fs::write(&file, format!("services: {{{project}: {{command: sleep 100000}}}}")).expect("a file");
+        let output = cluster.nodes[0].run(&[&["deploy", "-f", &file.display().to_string()], more].concat());
+        (output.status.code(), text(&output.stderr))
+    };
+    assert_eq!(deploy("billing", &[]).0, Some(0));
+    let (code, said) = deploy("blog", &[]);
+    assert_eq!(code, Some(2), "{said}");
+    assert!(said.contains("billing/deploy on n1") && said.contains("blog/deploy on n1"), "{said}");
+    let (code, said) = deploy("blog", &["--replace"]);
+    assert_eq!(code, Some(0), "{said}");
+    assert!(said.contains("stopped and removed: billing"), "{said}");
+}

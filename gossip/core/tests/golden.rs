@@ -331,6 +331,12 @@ fn ways_to_another_revision() {
 }
 
 #[test]
+fn origin_of_a_stack_keeps_its_bytes() {
+    let origin = Origin { node: NODE, folder: "/srv".into() };
+    golden(&origin, "11111111111111111111111111111111042f737276");
+}
+
+#[test]
 fn who_votes() {
     let (other, third) = (NodeId([0x22; 16]), NodeId([0x33; 16]));
     let list = VoterList { version: 3, voters: vec![NODE, other, third], previous: vec![NODE, other] };

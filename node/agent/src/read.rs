@@ -61,11 +61,12 @@ pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Probl
     let bad = |text| Problem { kind: ProblemKind::BadRequest, text };
     match question {
         Question::Explain(replica) => ask::explain_at(node, &replica).map(|found| json(&found)).map_err(not_found),
-        Question::Plan { stack, decided, policies, warnings } => {
+        Question::Plan { stack, decided, policies, options, warnings } => {
+            let removals = node.check_replacement(&stack, &decided.services, &options)?;
             let view = view.with_homes(&decided.homes);
             let mut plan = ask::plan(&view, voters, &stack, &decided.services, &policies).map_err(bad)?;
             plan.warnings.splice(..0, decided.notes.iter().map(ToString::to_string));
-            plan.warnings.extend(warnings);
+            plan.warnings.extend(removals.into_iter().chain(warnings));
             Ok(json(&plan))
         }
         Question::WhatIf(changes) => ask::suppose(view, voters, &changes).map(|supposed| json(&supposed)).map_err(bad),

@@ -46,6 +46,8 @@ pub struct Beside<'a> {
 pub struct Project {
     /// `name`, if the file has one.
     pub name: Option<StackName>,
+    /// The project directory, if the caller named one.
+    pub folder: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<ServiceName, Service>,
     /// Whether some nodes act on it before the others.
@@ -86,6 +88,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
 ) -> Result<Project, Vec<Problem>> {
     let reader = &|path: &str| Ok(reader(path)?.map(Into::into));
     let mut log = Log::new(source.file);
+    let folder = beside.folder.map(ToString::to_string);
     let found = files::read(source, beside, variables, reader, &mut log);
     let project = found.and_then(|Whole { root, stack, idle, paths }| {
         Some((document(&root, &files::named(stack, variables), &idle, &mut log)?, paths))
@@ -101,7 +104,7 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
-            Ok(Project { name, services, waves, policies, paths, pulls, warnings })
+            Ok(Project { name, folder, services, waves, policies, paths, pulls, warnings })
         }
         Some(_) | None => Err(errors),
     }

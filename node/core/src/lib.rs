@@ -43,6 +43,7 @@ mod merge;
 mod names;
 pub mod never;
 mod orders;
+mod origin;
 mod past;
 pub mod place;
 mod plan;

@@ -18,7 +18,7 @@ use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
 use crate::ack::{Acks, WriteWait};
 use crate::admit;
 use crate::engine::Node;
-use crate::face::{Ack, Output, Outputs, Problem, ProblemKind, Reply, Request, RequestId, Written};
+use crate::face::{Ack, DeployOptions, Output, Outputs, Problem, ProblemKind, Reply, Request, RequestId, Written};
 use crate::majority;
 use crate::query::{ask, trust};
 use crate::single::merged;
@@ -83,8 +83,8 @@ impl Node {
         let asked = |warnings| Asked { id, asker, warnings };
         self.may_ask()?;
         match request {
-            Request::Deploy { stack, services, policies, waves, ack, timeout } => {
-                let (batch, warnings) = self.deployment(&stack, &services, &policies, waves, wall)?;
+            Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
+                let (batch, warnings) = self.deployment(&stack, &services, &policies, waves, &options, wall)?;
                 self.write(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
@@ -242,8 +242,10 @@ impl Node {
         services: &BTreeMap<ServiceName, Service>,
         policies: &BTreeMap<ServiceName, RolloutPolicy>,
         waves: Option<Waves>,
+        options: &DeployOptions,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
+        let removals = self.check_replacement(stack, services, options).map_err(Reply::Problem)?;
         let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, services, policies)
             .map(|plan| plan.warnings)
             .and_then(|warnings| majority::admit::check(stack, services).map(|()| warnings))
@@ -251,13 +253,15 @@ impl Node {
             .and_then(|warnings| admit::order(stack, services, |_| true).map(|()| warnings))
             .map_err(|faults| problem(ProblemKind::BadRequest, &faults))?;
         warnings.extend(self.voters_warning(services));
+        warnings.extend(removals);
         let stamp = self.stamp(wall);
         let services = &self.begin_jobs(stack, &self.anew_as_before(stack, services), stamp);
         let named = services.keys().map(|name| (name.clone(), stamp)).collect();
         let manifest = self.next_manifest(stack, stamp, named);
         if let Some(waves) = waves {
             admit::staged(stack, services).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
-            if let Some(batch) = self.staging(stack, services, policies, waves, &manifest)? {
+            if let Some(mut batch) = self.staging(stack, services, policies, waves, &manifest)? {
+                batch.extend(self.record_origin(stack, options));
                 warnings.extend(admit::unordered(services));
                 return Ok((batch, warnings));
             }
@@ -271,7 +275,7 @@ impl Node {
         let ordered = self.begin_rollouts(stack, &targets, policies, stamp);
         let attached = Tail(Attached { rollouts: ordered.rollouts });
         let manifest = StackManifest { attached, ..manifest };
-        let mut batch = Batch::new();
+        let mut batch = self.record_origin(stack, options);
         // Also what has not changed: a concurrent removal would otherwise take it out of a deploy that names it.
         for (name, service) in services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
@@ -342,6 +346,7 @@ impl Node {
         self.view.rollouts_of(stack).for_each(|key| self.forget_rollouts(key, &mut batch));
         batch.push((RecordId::stack(stack), None));
         batch.extend(staged);
+        batch.extend(self.forget_origin(stack));
         Ok(batch)
     }
 

@@ -89,6 +89,9 @@ impl Node {
         }
         let is_last = manifest.services.is_empty();
         batch.push((RecordId::stack(stack), (!is_last).then(|| codec::encode(&manifest))));
+        if is_last {
+            batch.extend(self.forget_origin(stack));
+        }
         Ok(batch)
     }
 

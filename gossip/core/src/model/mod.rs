@@ -15,6 +15,7 @@ mod name;
 mod naming;
 mod node;
 mod orders;
+mod origin;
 mod peer;
 mod placing;
 mod resources;
@@ -42,6 +43,7 @@ pub use name::{Asker, NameError, NodeName, ReplicaKey, ServiceKey, ServiceName, 
 pub use naming::Naming;
 pub use node::{CertificateInfo, DriverKind, Flaps, HeaderLater, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
+pub use origin::Origin;
 pub use peer::{Peer, Shared, VolumesFrom};
 pub use placing::{Affinity, Placing, Skew, Strategy, Tolerance};
 pub use resources::Resources;

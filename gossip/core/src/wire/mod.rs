@@ -8,6 +8,7 @@ mod job;
 mod key;
 mod majority;
 pub(crate) mod message;
+mod origin;
 mod record;
 pub mod rehearsal;
 mod rollout;

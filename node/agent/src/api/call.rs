@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_core::face::{Problem, ProblemKind, Reply, Request};
+use dunlin_core::face::{DeployOptions, Problem, ProblemKind, Reply, Request};
 use dunlin_core::images::Pinning;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedRow, Rostered};
@@ -53,6 +53,7 @@ pub(crate) enum Question {
         stack: StackName,
         decided: Decided,
         policies: BTreeMap<ServiceName, RolloutPolicy>,
+        options: DeployOptions,
         /// Warnings about its images.
         warnings: Vec<String>,
     },

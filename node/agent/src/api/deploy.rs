@@ -22,16 +22,16 @@ const AT_A_TIME: usize = 64;
 
 /// `POST /v1/plan`.
 pub(super) async fn plan(context: &Arc<Context>, body: PlanBody) -> Result<Answer, Problem> {
-    let PlanBody { stack, mut services, paths, policies, pulls } = body;
+    let PlanBody { stack, mut services, paths, policies, pulls, options } = body;
     let stack = new_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
-    asked(context, Question::Plan { stack, decided, policies, warnings }).await
+    asked(context, Question::Plan { stack, decided, policies, options, warnings }).await
 }
 
 /// `POST /v1/deploy`.
 pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody) -> Result<Answer, Problem> {
-    let DeployBody { stack, mut services, paths, policies, pulls, waves, ack, timeout_ms } = body;
+    let DeployBody { stack, mut services, paths, policies, pulls, waves, options, ack, timeout_ms } = body;
     let stack = new_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
@@ -41,13 +41,14 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody)
             stack: stack.clone(),
             decided: decided.clone(),
             policies: policies.clone(),
+            options: options.clone(),
             warnings: Vec::new(),
         };
         context.door.question(plan).await?;
     }
     let Decided { services, homes, notes } = decided;
     record_homes(context, by, homes).await?;
-    let request = Request::Deploy { stack, services, policies, waves, ack, timeout: within(timeout_ms) };
+    let request = Request::Deploy { stack, services, policies, waves, options, ack, timeout: within(timeout_ms) };
     let mut written = keep(context, by, request).await?;
     written.warnings.splice(..0, notes.iter().map(ToString::to_string));
     written.warnings.extend(warnings);

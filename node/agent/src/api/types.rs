@@ -7,7 +7,7 @@ mod event;
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Ack, ProblemKind};
+use dunlin_core::face::{Ack, DeployOptions, ProblemKind};
 use dunlin_core::images::PullPolicy;
 use dunlin_core::query::ModelObject;
 use dunlin_core::query::ask::Change;
@@ -42,6 +42,9 @@ pub struct DeployBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
+    /// How it treats the stack that it replaces.
+    #[serde(default)]
+    pub options: DeployOptions,
     /// When to answer.
     #[serde(default)]
     pub ack: Ack,
@@ -70,6 +73,9 @@ pub struct PlanBody {
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, PullPolicy>")]
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
+    /// How it treats the stack that it replaces.
+    #[serde(default)]
+    pub options: DeployOptions,
 }
 
 /// `POST /v1/whatif`: what changes of the flock would do.

@@ -21,6 +21,9 @@ pub(crate) struct Plan {
     /// Also the services with this profile, `*` for all; repeat for more [default: those that COMPOSE_PROFILES names]
     #[arg(long, value_name = "P")]
     pub(crate) profile: Vec<String>,
+    /// Replace the stack even if it was deployed from another folder or host and has none of the file's services
+    #[arg(long)]
+    pub(crate) replace: bool,
     #[command(flatten)]
     pub(crate) listing: Listing,
 }

@@ -27,6 +27,9 @@ pub(crate) struct Deploy {
     /// Act on it everywhere at once, whatever `x-dunlin.waves` of the file says; also where a first wave did not go well
     #[arg(long)]
     pub(crate) activate: bool,
+    /// Replace the stack even if it was deployed from another folder or host and has none of the file's services
+    #[arg(long)]
+    pub(crate) replace: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
     /// One JSON document

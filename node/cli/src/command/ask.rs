@@ -7,7 +7,7 @@ use dunlin_core::query::ask::Change;
 use serde_json::Value;
 
 use super::listing::{after, list, number, rows, text};
-use super::{Done, local_paths, project};
+use super::{Done, deploy, local_paths, project};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
@@ -23,7 +23,15 @@ pub(super) fn plan(client: &Client, args: &Plan) -> Done {
         eprintln!("warning: {warning}");
     }
     let paths = local_paths::read(&project)?;
-    let body = PlanBody { stack, paths, services: project.services, policies: project.policies, pulls: project.pulls };
+    let options = deploy::options(&project, args.replace);
+    let body = PlanBody {
+        stack,
+        paths,
+        options,
+        services: project.services,
+        policies: project.policies,
+        pulls: project.pulls,
+    };
     let answer: Value = client.post(&after("plan", args.listing.at_least), &body, WITHIN)?;
     if args.listing.json {
         render::json(&answer)?;

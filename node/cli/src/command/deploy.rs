@@ -1,8 +1,11 @@
 //! `dunlin deploy`: a Compose file to a stack, and with `--wait` until every replica is ready and every job complete.
 
+use std::path::Path;
 use std::time::Instant;
 
 use dunlin_agent::api::types::{DeployBody, WrittenBody};
+use dunlin_compose::Project;
+use dunlin_core::face::DeployOptions;
 
 use super::awaited::Awaited;
 use super::{Done, local_paths, project, secret, write};
@@ -20,6 +23,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let body = DeployBody {
         stack: stack.clone(),
         paths: local_paths::read(&project)?,
+        options: options(&project, args.replace),
         services: project.services,
         waves: project.waves.filter(|_| !args.activate),
         policies: project.policies,
@@ -36,6 +40,12 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
         eprintln!("watch it with: dunlin ps {stack}");
     }
     Ok(code)
+}
+
+/// How the deploy of a project, or its plan, treats the stack that it replaces.
+pub(super) fn options(project: &Project, replace: bool) -> DeployOptions {
+    let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
+    DeployOptions { folder: folder.map(|folder| folder.display().to_string()), replace }
 }
 
 #[cfg(test)]
@@ -82,6 +92,7 @@ mod tests {
             profile: Vec::new(),
             wait: true,
             activate: false,
+            replace: false,
             durability: Durability { ack: None, timeout: 60 },
             json: false,
         };

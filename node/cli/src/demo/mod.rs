@@ -176,6 +176,7 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         pulls: project.pulls,
         policies: project.policies,
         waves: None,
+        options: dunlin_core::face::DeployOptions::default(),
         ack: dunlin_core::face::Ack::Default,
         timeout_ms: 10_000,
     };

@@ -94,7 +94,15 @@ impl Flock {
         out.list.clear();
         let stack = StackName::new("bench").expect("a name");
         let (policies, timeout) = (BTreeMap::new(), Duration::from_secs(1));
-        let deploy = Request::Deploy { stack, services, policies, waves: None, ack: Ack::Default, timeout };
+        let deploy = Request::Deploy {
+            stack,
+            services,
+            policies,
+            waves: None,
+            options: Default::default(),
+            ack: Ack::Default,
+            timeout,
+        };
         node.handle(Instant::ZERO, WALL, Input::Request(RequestId(0), Asker::default(), Box::new(deploy)), &mut out);
         for output in out.list {
             let Output::Gossip(GossipOutput::Persist { ops, .. }) = output else { continue };

@@ -14,5 +14,6 @@ pub use driver::{
 pub use input::{Input, NodeConfig};
 pub use output::{Event, EventKind, Output, Outputs};
 pub use request::{
-    Ack, Admission, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
+    Ack, Admission, DeployOptions, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId, RolloutOrder,
+    UNNAMED_RUN, Written,
 };

@@ -54,6 +54,16 @@ pub enum RolloutOrder {
     },
 }
 
+/// How a deploy treats the stack that it replaces.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(default)]
+pub struct DeployOptions {
+    /// The absolute path of the project directory. A deploy without one is never taken for another project.
+    pub folder: Option<String>,
+    /// Replace the stack even if it looks like another project.
+    pub replace: bool,
+}
+
 /// A request.
 #[derive(Clone, Debug)]
 pub enum Request {
@@ -67,6 +77,8 @@ pub enum Request {
         waves: Option<Waves>,
         /// How each goes over to a new revision, where that was said.
         policies: BTreeMap<ServiceName, RolloutPolicy>,
+        /// How it treats the stack that it replaces.
+        options: DeployOptions,
         /// When to answer.
         ack: Ack,
         /// After which time to answer with what is known.

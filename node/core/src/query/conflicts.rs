@@ -157,8 +157,8 @@ fn meaning(record: &Record, anew: u64) -> Option<Vec<u8>> {
     let payload = record.payload()?;
     match record.id().kind {
         // What is kept, and what failed, is the same whoever says it first. Of lists of voters the newest counts:
-        // nobody may put an older one in its place.
-        Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS => return Some(Vec::new()),
+        // nobody may put an older one in its place. Either of two origins will do.
+        Kind::REVISION | Kind::FAILURE | Kind::FINISH | Kind::VOTERS | Kind::ORIGIN => return Some(Vec::new()),
         // Two deploys of one service are in conflict about the service; here only about how it goes over.
         Kind::ROLLOUT => {
             let said = record.read_as::<Rollout>().map(|r| codec::encode(&(r.policy, r.paused, r.promoted, r.undo)));

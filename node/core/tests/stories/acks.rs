@@ -19,7 +19,10 @@ use crate::{refused, written};
 fn begin(flock: &mut Flock, n: usize, ack: Ack, timeout: Duration) -> RequestId {
     let services = [(ServiceName::new("web").expect("a name"), service(1))].into();
     let policies = BTreeMap::new();
-    flock.request(n, Request::Deploy { stack: stack(), services, policies, waves: None, ack, timeout })
+    flock.request(
+        n,
+        Request::Deploy { stack: stack(), services, policies, waves: None, options: Default::default(), ack, timeout },
+    )
 }
 
 fn deploy(flock: &mut Flock, n: usize, ack: Ack, timeout: Duration) -> Written {

@@ -501,7 +501,18 @@ fn what_an_update_has_begun_is_told_once() {
     let (services, policies) = (file(&version("2")), BTreeMap::from([(name("web"), policy)]));
     let (ack, timeout) = (Ack::Default, Duration::from_secs(5));
     let both = policies.clone();
-    flock.request(0, Request::Deploy { stack: stack(), services, policies: both, waves: None, ack, timeout });
+    flock.request(
+        0,
+        Request::Deploy {
+            stack: stack(),
+            services,
+            policies: both,
+            waves: None,
+            options: Default::default(),
+            ack,
+            timeout,
+        },
+    );
     let live = |f: &Flock| {
         let claims = f.hosts[0].node.as_ref().expect("it runs").view().of_service(&key("web"));
         claims.filter(|(_, _, alloc)| alloc.phase.is_live()).count()
@@ -640,7 +651,8 @@ fn room_that_a_file_leaves_goes_to_what_matters_more_in_another_stack() {
     flock.until("both hosts are full", 5, |f| f.is_up("old", 4));
     let (lab, services) = (StackName::new("lab").expect("a name"), file(&[("db", sized(2, 5, 500))]));
     let (policies, ack, timeout) = (BTreeMap::new(), Ack::Default, Duration::from_secs(5));
-    let request = Request::Deploy { stack: lab, services, policies, waves: None, ack, timeout };
+    let request =
+        Request::Deploy { stack: lab, services, policies, waves: None, options: Default::default(), ack, timeout };
     let request = flock.request(0, request);
     written(&flock.reply(request));
     flock.run(Duration::from_secs(5));

@@ -31,7 +31,10 @@ fn nothing_starts_before_its_claim_is_on_disk() {
         services.into_iter().map(|(n, s)| (dunlin_gossip::model::ServiceName::new(&n).expect("a name"), s)).collect();
     let timeout = Duration::from_secs(1);
     let (policies, waves, ack) = (BTreeMap::new(), None, Ack::Default);
-    let id = flock.request(0, Request::Deploy { stack: stack(), services, policies, waves, ack, timeout });
+    let id = flock.request(
+        0,
+        Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
+    );
     assert_eq!(refused(&flock.reply(id)).0, ProblemKind::TimedOut);
     flock.run(Duration::from_secs(5));
     assert!(flock.hosts[0].starts.is_empty());
@@ -66,7 +69,7 @@ fn what_one_agent_is_asked_for_at_the_same_moment_all_counts() {
     let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, Duration::from_secs(5));
     let add = |name: &str| Request::Add { service: key(name), specification: Box::new(service(1)), ack, timeout };
     let requests = [
-        Request::Deploy { stack: stack(), services, policies, waves, ack, timeout },
+        Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
         Request::Scale { service: key("web"), replicas: 2, ack, timeout },
         add("left"),
         add("right"),

@@ -399,8 +399,15 @@ fn what_cannot_be_a_job_is_refused() {
     let services = services.into_iter().filter_map(|(name, s)| Some((name.ok()?, s))).collect();
     let waves = Some(Waves { first: Share::Nodes(1), wait: Duration::from_secs(1) });
     let timeout = Duration::from_secs(5);
-    let request =
-        Request::Deploy { stack: stack(), services, policies: Default::default(), waves, ack: Ack::Default, timeout };
+    let request = Request::Deploy {
+        stack: stack(),
+        services,
+        policies: Default::default(),
+        waves,
+        options: Default::default(),
+        ack: Ack::Default,
+        timeout,
+    };
     let request = flock.request(0, request);
     let (_, text) = refused(&flock.reply(request));
     assert!(text.contains("a job cannot be tried on the nodes of a first wave"), "{text}");

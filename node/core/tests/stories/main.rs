@@ -21,6 +21,7 @@ mod ports;
 mod races;
 mod readiness;
 mod removal;
+mod replacing;
 mod restarts;
 mod rollouts;
 mod shares;

@@ -121,7 +121,10 @@ fn what_a_node_takes_since_nobody_else_did_keeps_to_its_bounds() {
         flock.cut = [(0, 1), (0, 2), (1, 0), (2, 0)].into();
         let services = [(key("web").service, bounded)].into();
         let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, Duration::from_millis(800));
-        let request = flock.request(0, Request::Deploy { stack: stack(), services, policies, waves, ack, timeout });
+        let request = flock.request(
+            0,
+            Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
+        );
         written(&flock.reply(request));
         assert_eq!(flock.placed("web").len(), 4, "two by plan, and two of the others': {}", flock.describe());
     }

@@ -187,6 +187,7 @@ fn second_stack_with_the_same_port_is_told_who_has_it_and_where_it_runs() {
         services: [(ServiceName::new("proxy").expect("a name"), web())].into(),
         policies: Default::default(),
         waves: None,
+        options: Default::default(),
         ack: Ack::Default,
         timeout: Duration::from_secs(10),
     };

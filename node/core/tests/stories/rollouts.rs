@@ -531,7 +531,7 @@ fn begin(flock: &mut Flock, wanted: Service, policy: RolloutPolicy) -> RequestId
     let ServiceKey { stack, service } = key("web");
     let (services, policies) = ([(service.clone(), wanted)].into(), [(service, policy)].into());
     let (waves, ack, timeout) = (None, Ack::Default, Duration::from_secs(5));
-    flock.request(0, Request::Deploy { stack, services, policies, waves, ack, timeout })
+    flock.request(0, Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout })
 }
 
 /// Who pauses has not heard of the deploy, or does not have it on disk yet.
@@ -662,7 +662,8 @@ fn a_way_back_undoes_a_deploy_of_the_same_moment_alone_and_keeps_it() {
     let ServiceKey { stack, service } = key("web");
     let services = [(service, version(1, "3"))].into();
     let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, Duration::from_secs(5));
-    let deploy = flock.request(0, Request::Deploy { stack, services, policies, waves, ack, timeout });
+    let deploy = flock
+        .request(0, Request::Deploy { stack, services, policies, waves, options: Default::default(), ack, timeout });
     written(&say(&mut flock, 0, RolloutOrder::Undo { to: None }));
     written(&flock.reply(deploy));
     flock.run(Duration::from_secs(20));

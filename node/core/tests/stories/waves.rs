@@ -16,7 +16,15 @@ fn staged(first: Share, services: &[(&str, Service)]) -> Request {
     let services = services.iter().map(|(name, s)| (ServiceName::new(name).expect("a name"), s.clone())).collect();
     let waves = Some(Waves { first, wait: WAIT });
     let timeout = Duration::from_secs(5);
-    Request::Deploy { stack: stack(), services, policies: BTreeMap::new(), waves, ack: Ack::All, timeout }
+    Request::Deploy {
+        stack: stack(),
+        services,
+        policies: BTreeMap::new(),
+        waves,
+        options: Default::default(),
+        ack: Ack::All,
+        timeout,
+    }
 }
 
 fn in_waves(flock: &mut Flock, n: usize, first: Share, services: &[(&str, Service)]) -> Reply {
@@ -235,7 +243,10 @@ fn the_end_of_a_wave_does_not_undo_a_deploy_of_the_same_moment() {
     flock.hosts[one].disk_takes = WAIT * 2;
     let services = [(key("web").service, service(3))].into();
     let (policies, waves, ack, timeout) = (BTreeMap::new(), None, Ack::Default, WAIT * 3);
-    let deploy = flock.request(one, Request::Deploy { stack: stack(), services, policies, waves, ack, timeout });
+    let deploy = flock.request(
+        one,
+        Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
+    );
     flock.until("the wave would end while the deploy is on its way", 9, would_end);
     assert!(!flock.replies.contains_key(&deploy), "it is not on disk yet");
     written(&flock.reply(deploy));

@@ -326,7 +326,10 @@ impl Flock {
         let services = services.iter().map(|(name, s)| (named(name), s.clone())).collect();
         let timeout = Duration::from_secs(5);
         let (waves, ack) = (None, Ack::Default);
-        let id = self.request(n, Request::Deploy { stack: stack(), services, policies, waves, ack, timeout });
+        let id = self.request(
+            n,
+            Request::Deploy { stack: stack(), services, policies, waves, options: Default::default(), ack, timeout },
+        );
         self.reply(id)
     }
 

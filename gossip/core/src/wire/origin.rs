@@ -1,0 +1,17 @@
+//! The register that says where a stack was deployed from.
+
+use super::{Class, Kind, RecordId};
+use crate::model::StackName;
+
+impl Kind {
+    /// Where a stack was deployed from ([`Origin`](crate::model::Origin)), key [`RecordId::origin`].
+    pub const ORIGIN: Self = Self(21);
+}
+
+impl RecordId {
+    /// A stack's origin; the key is the stack's name.
+    #[must_use]
+    pub fn origin(stack: &StackName) -> Self {
+        Self::new(Class::ManyWriters, Kind::ORIGIN, stack.as_str().as_bytes())
+    }
+}

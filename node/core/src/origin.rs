@@ -1,0 +1,79 @@
+//! Keeps one project from replacing another that has the same name, and tells what a deploy removes.
+//!
+//! A stack is named after its folder by default, so `billing/deploy` and `blog/deploy` collide.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Origin, Service, ServiceName, StackName};
+use dunlin_gossip::wire::{RecordId, codec};
+
+use crate::engine::Node;
+use crate::face::{DeployOptions, Problem, ProblemKind};
+use crate::query::ask;
+use crate::request::{Batch, listed};
+
+/// The longest path that Linux accepts.
+const MAX_FOLDER: usize = 4_096;
+
+impl Node {
+    /// Warnings about the services that a deploy removes from its stack.
+    ///
+    /// # Errors
+    /// The deploy comes from another place than the last one, has none of the stack's services, and lacks `replace`.
+    pub fn check_replacement(
+        &self,
+        stack: &StackName,
+        services: &BTreeMap<ServiceName, Service>,
+        options: &DeployOptions,
+    ) -> Result<Vec<String>, Problem> {
+        let refuse = |text| Err(Problem { kind: ProblemKind::BadRequest, text });
+        if options.folder.as_ref().is_some_and(|folder| folder.len() > MAX_FOLDER) {
+            return refuse(format!("the project directory has more than {MAX_FOLDER} bytes; deploy from another"));
+        }
+        let mut running: BTreeSet<ServiceName> = self.manifest(stack).services.into_keys().collect();
+        running.extend(self.view.wave(stack).into_iter().flat_map(|wave| wave.services.keys().cloned()));
+        let removed = running.iter().filter(|name| !services.contains_key(*name));
+        let removed: Vec<String> = removed.map(ToString::to_string).collect();
+        if removed.is_empty() {
+            return Ok(Vec::new());
+        }
+        let removes_all = removed.len() == running.len();
+        let names = listed(removed);
+        let mut warnings = Vec::from([format!("stack {stack}: not in the file, so stopped and removed: {names}")]);
+        if let Some((last, new)) = self.last_origin(stack).zip(self.new_origin(options)).filter(|(a, b)| a != b) {
+            let place = |origin: Origin| format!("{} on {}", origin.folder, ask::name(&self.view, origin.node));
+            let (last, new) = (place(last), place(new));
+            if removes_all && !options.replace {
+                return refuse(format!(
+                    "stack {stack} was deployed from {last} and runs {names}\n\
+                     the project in {new} has none of these services and would remove them; \
+                     give it another name with --stack NAME, or replace the stack with --replace"
+                ));
+            }
+            warnings.push(format!("stack {stack} was last deployed from {last}"));
+        }
+        Ok(warnings)
+    }
+
+    /// What a deploy writes about its origin: nothing if that is unknown or unchanged.
+    pub(crate) fn record_origin(&self, stack: &StackName, options: &DeployOptions) -> Batch {
+        let changed = self.new_origin(options).filter(|new| self.last_origin(stack).as_ref() != Some(new));
+        changed.map(|origin| (RecordId::origin(stack), Some(codec::encode(&origin)))).into_iter().collect()
+    }
+
+    /// What the removal of a stack writes about its origin.
+    pub(crate) fn forget_origin(&self, stack: &StackName) -> Batch {
+        self.last_origin(stack).map(|_| (RecordId::origin(stack), None)).into_iter().collect()
+    }
+
+    fn last_origin(&self, stack: &StackName) -> Option<Origin> {
+        self.gossip.state().upcoming_value(&RecordId::origin(stack))?.read_as()
+    }
+
+    fn new_origin(&self, options: &DeployOptions) -> Option<Origin> {
+        options.folder.clone().map(|folder| Origin { node: self.me, folder })
+    }
+}

@@ -1,0 +1,82 @@
+//! How a deploy treats the stack that runs under its name.
+
+use std::collections::BTreeMap;
+
+use dunlin_core::face::{Ack, DeployOptions, ProblemKind, Reply, Request};
+use dunlin_gossip::time::Duration;
+use dunlin_gossip::wire::RecordId;
+
+use crate::flock::{Flock, key, service, stack};
+use crate::{refused, written};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+fn deployment(names: &[&str], options: DeployOptions) -> Request {
+    let services = names.iter().map(|name| (key(name).service, service(1))).collect();
+    let (policies, waves, ack) = (BTreeMap::new(), None, Ack::All);
+    Request::Deploy { stack: stack(), services, policies, waves, options, ack, timeout: TIMEOUT }
+}
+
+fn deploy(flock: &mut Flock, n: usize, names: &[&str], options: DeployOptions) -> Reply {
+    let id = flock.request(n, deployment(names, options));
+    flock.reply(id)
+}
+
+fn from(folder: &str) -> DeployOptions {
+    DeployOptions { folder: Some(folder.to_string()), ..DeployOptions::default() }
+}
+
+/// Two nodes that run `db` and `invoices`, deployed from `/billing` on n0.
+fn billing() -> Flock {
+    let mut flock = Flock::new(2);
+    written(&deploy(&mut flock, 0, &["db", "invoices"], from("/billing")));
+    flock.until("both run", 10, |f| f.is_up("db", 1) && f.is_up("invoices", 1));
+    flock
+}
+
+#[test]
+fn project_from_another_folder_or_host_without_a_common_service_is_refused() {
+    let mut flock = billing();
+    for (n, folder) in [(0, "/blog"), (1, "/billing")] {
+        let (kind, text) = refused(&deploy(&mut flock, n, &["web"], from(folder)));
+        assert_eq!(kind, ProblemKind::BadRequest);
+        for part in ["/billing on n0", &format!("{folder} on n{n}"), "db, invoices", "--stack NAME", "--replace"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+    flock.run(Duration::from_secs(5));
+    assert!(flock.is_up("db", 1) && flock.is_up("invoices", 1));
+}
+
+#[test]
+fn accepted_deploy_names_the_services_that_it_removes() {
+    let cases = [
+        ("web", from("/billing"), "db, invoices"),
+        ("db", from("/checkout-17"), "invoices"),
+        ("web", DeployOptions { replace: true, ..from("/blog") }, "db, invoices"),
+        ("web", DeployOptions::default(), "db, invoices"),
+    ];
+    for (name, options, removed) in cases {
+        let reply = deploy(&mut billing(), 0, &[name], options);
+        let warning = format!("stack shop: not in the file, so stopped and removed: {removed}");
+        assert!(written(&reply).warnings.contains(&warning), "{reply:?}");
+    }
+}
+
+#[test]
+fn origin_follows_the_last_deploy_and_goes_with_the_stack() {
+    let mut flock = billing();
+    written(&deploy(&mut flock, 1, &["db", "invoices"], from("/moved")));
+    assert!(refused(&deploy(&mut flock, 0, &["web"], from("/billing"))).1.contains("/moved on n1"));
+    let id = flock.request(0, Request::Remove { stack: stack(), ack: Ack::All, timeout: TIMEOUT });
+    written(&flock.reply(id));
+    let node = flock.hosts[0].node.as_ref().expect("the agent runs");
+    assert_eq!(node.gossip().state().value(&RecordId::origin(&stack())), None);
+}
+
+#[test]
+fn stack_of_unknown_origin_is_replaced() {
+    let mut flock = Flock::new(1);
+    written(&deploy(&mut flock, 0, &["db"], DeployOptions::default()));
+    written(&deploy(&mut flock, 0, &["web"], from("/blog")));
+}
