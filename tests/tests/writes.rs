@@ -154,3 +154,13 @@ fn second_project_in_a_folder_of_the_same_name_needs_replace() {
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains("stopped and removed: billing"), "{said}");
 }
+
+#[test]
+fn deploy_of_a_file_without_replicas_keeps_the_scaled_count() {
+    let cluster = Cluster::start(1);
+    let file = |seconds: u32| format!("services: {{web: {{command: sleep {seconds}}}}}");
+    assert!(cluster.deploy(0, &file(100_000), &[]).status.success());
+    assert!(cluster.nodes[0].run(&["scale", "web=2"]).status.success());
+    assert!(cluster.deploy(0, &file(100_001), &[]).status.success());
+    assert_eq!(cluster.nodes[0].json(&["services"]).expect("services")[0]["replicas_wanted"], 2);
+}

@@ -1,6 +1,6 @@
 //! The whole file: its top level, its services, and what no two services can both have.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -9,7 +9,9 @@ use dunlin_core::images::PullPolicy;
 use dunlin_core::never::{Part, exclude, never, unanswered_service, unanswered_stack};
 use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
-use dunlin_gossip::model::{Constraint, NameError, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves};
+use dunlin_gossip::model::{
+    Constraint, Mode, NameError, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves,
+};
 
 use crate::fields::{self, Given, Order, Places, Port, Read};
 use crate::files::{self, Idle, Proxies, Whole};
@@ -50,6 +52,8 @@ pub struct Project {
     pub folder: Option<String>,
     /// The services, by name.
     pub services: BTreeMap<ServiceName, Service>,
+    /// The replicated services for which the file states no number of replicas. They have 1 in `services`.
+    pub uncounted: BTreeSet<ServiceName>,
     /// Whether some nodes act on it before the others.
     pub waves: Option<Waves>,
     /// How each goes over to a new revision, where the file says so.
@@ -100,11 +104,11 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
-        Some(((name, services, waves, pulls), paths)) if clean => {
+        Some(((name, (services, uncounted), waves, pulls), paths)) if clean => {
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
-            Ok(Project { name, folder, services, waves, policies, paths, pulls, warnings })
+            Ok(Project { name, folder, services, uncounted, waves, policies, paths, pulls, warnings })
         }
         Some(_) | None => Err(errors),
     }
@@ -112,7 +116,9 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
 
 /// Services, and how they are updated.
 pub(crate) type Services = BTreeMap<ServiceName, (Service, RolloutPolicy)>;
-type Found = (Option<StackName>, Services, Option<Waves>, BTreeMap<ServiceName, PullPolicy>);
+/// All services, and the names of the replicated ones without a number of replicas.
+type All = (Services, BTreeSet<ServiceName>);
+type Found = (Option<StackName>, All, Option<Waves>, BTreeMap<ServiceName, PullPolicy>);
 
 fn document(root: &Node, variables: Variables<'_>, idle: &Idle, log: &mut Log<'_>) -> Option<Found> {
     let root = Value::new(String::new(), root);
@@ -167,9 +173,9 @@ fn name<N>(text: &str, made: Result<N, NameError>, unanswered: Option<&'static s
     unanswered.map_or(Ok(found), |why| Err(refused(why.into())))
 }
 
-fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &mut Log<'_>) -> Services {
+fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &mut Log<'_>) -> All {
     let members = services.map(log, files::SERVICES);
-    let Some(members) = members else { return BTreeMap::new() };
+    let Some(members) = members else { return All::default() };
     if members.is_empty() {
         services.error(log, "the file has no services", "add a service");
     }
@@ -178,7 +184,7 @@ fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &
         services.error(log, what, "split it into several stacks");
     }
     let mut folded: BTreeMap<String, Mark> = BTreeMap::new();
-    let mut found = Services::new();
+    let (mut found, mut uncounted) = All::default();
     let mut held: BTreeMap<(u16, Protocol), Vec<Holder>> = BTreeMap::new();
     let mut written = BTreeMap::new();
     let mut broken = false;
@@ -186,13 +192,16 @@ fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &
         let name = service_name(&member, &mut folded, log);
         let read = fields::service(&member, given, log);
         broken |= name.is_none() || read.is_none();
-        let Some(Read { service, ports, rollout, places }) = read else { continue };
+        let Some(Read { service, has_count, ports, rollout, places }) = read else { continue };
         for port in &ports {
             conflict(&member, &service, port, &mut held, log);
         }
         if let Some(name) = name {
             let whole = Place { mark: member.mark, path: member.value.path.clone() };
             written.insert(name.clone(), Written { whole, places, ports });
+            if !has_count && matches!(service.mode, Mode::Replicated(_)) {
+                uncounted.insert(name.clone());
+            }
             found.insert(name, (service, rollout));
         }
     }
@@ -203,7 +212,7 @@ fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &
     if !broken {
         impossible(stack, &found, &written, log);
     }
-    found
+    (found, uncounted)
 }
 
 /// Where a service was written.

@@ -84,7 +84,7 @@ impl Node {
         self.may_ask()?;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
-                let (batch, warnings) = self.deployment(&stack, &services, &policies, waves, &options, wall)?;
+                let (batch, warnings) = self.deployment(&stack, services, &policies, waves, &options, wall)?;
                 self.write(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
@@ -239,12 +239,14 @@ impl Node {
     fn deployment(
         &self,
         stack: &StackName,
-        services: &BTreeMap<ServiceName, Service>,
+        services: BTreeMap<ServiceName, Service>,
         policies: &BTreeMap<ServiceName, RolloutPolicy>,
         waves: Option<Waves>,
         options: &DeployOptions,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
+        let (services, idle) = self.keep_replicas(stack, services, options);
+        let services = &services;
         let removals = self.check_replacement(stack, services, options).map_err(Reply::Problem)?;
         let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, services, policies)
             .map(|plan| plan.warnings)
@@ -253,7 +255,7 @@ impl Node {
             .and_then(|warnings| admit::order(stack, services, |_| true).map(|()| warnings))
             .map_err(|faults| problem(ProblemKind::BadRequest, &faults))?;
         warnings.extend(self.voters_warning(services));
-        warnings.extend(removals);
+        warnings.extend(removals.into_iter().chain(idle));
         let stamp = self.stamp(wall);
         let services = &self.begin_jobs(stack, &self.anew_as_before(stack, services), stamp);
         let named = services.keys().map(|name| (name.clone(), stamp)).collect();

@@ -8,13 +8,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{Service, ServiceKey, ServiceName};
+use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Record, RecordId, codec};
 
 use crate::admit;
 use crate::engine::Node;
-use crate::face::{ProblemKind, Reply};
+use crate::face::{DeployOptions, ProblemKind, Reply};
 use crate::never::never;
 use crate::request::{Batch, problem};
 
@@ -39,6 +39,23 @@ impl Node {
         }
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
         Ok((batch, warning.into_iter().collect()))
+    }
+
+    /// The services of a deploy with the counts that it keeps, and a warning for each that stays switched off.
+    pub(crate) fn keep_replicas(
+        &self,
+        stack: &StackName,
+        mut services: BTreeMap<ServiceName, Service>,
+        options: &DeployOptions,
+    ) -> (BTreeMap<ServiceName, Service>, Vec<String>) {
+        options.keep_counts(&mut services, |name| {
+            let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+            Some(self.gossip.state().upcoming_value(&RecordId::service(&key))?.read_as::<Service>()?.mode)
+        });
+        let is_off = |name: &&ServiceName| services.get(*name).is_some_and(|kept| kept.mode == Mode::Replicated(0));
+        let warn = |name| format!("{stack}/{name} stays at 0 replicas; `dunlin scale {stack}/{name}=1` starts it");
+        let warnings = options.keep_replicas.iter().filter(is_off).map(warn).collect();
+        (services, warnings)
     }
 
     /// The value of a service's record with another count. Refused if the service cannot have that many replicas.

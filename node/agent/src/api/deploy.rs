@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::face::{Ack, Problem, ProblemKind, Request};
+use dunlin_core::face::{Ack, DeployOptions, Problem, ProblemKind, Request};
 use dunlin_core::storage::{Decided, Deploy, FoundHome, Survey};
 use dunlin_gossip::model::Asker;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -25,7 +25,7 @@ pub(super) async fn plan(context: &Arc<Context>, body: PlanBody) -> Result<Answe
     let PlanBody { stack, mut services, paths, policies, pulls, options } = body;
     let stack = new_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
-    let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
+    let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     asked(context, Question::Plan { stack, decided, policies, options, warnings }).await
 }
 
@@ -34,7 +34,7 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody)
     let DeployBody { stack, mut services, paths, policies, pulls, waves, options, ack, timeout_ms } = body;
     let stack = new_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
-    let decided = decide(context, Deploy { stack: stack.clone(), services, paths }).await?;
+    let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;
     if !decided.homes.is_empty() {
         // A deploy that the core would refuse must leave no homes behind.
         let plan = Question::Plan {
@@ -56,8 +56,10 @@ pub(super) async fn deploy(context: &Arc<Context>, by: &Asker, body: DeployBody)
 }
 
 /// The deploy with its folders and files settled. Nothing is written.
-async fn decide(context: &Context, deploy: Deploy) -> Result<Decided, Problem> {
+async fn decide(context: &Context, mut deploy: Deploy, options: &DeployOptions) -> Result<Decided, Problem> {
     let cluster = context.door.storage(Some(deploy.stack.clone())).await?;
+    // Folders and the plan depend on the counts. The core reads them again when it writes, since a scaling may come between.
+    options.keep_counts(&mut deploy.services, |name| Some(cluster.in_force.get(name)?.mode));
     let survey = match deploy.inquiry(&cluster) {
         Some(inquiry) => {
             let nodes = cluster.nodes.keys().copied().filter(|node| !cluster.down.contains(node)).collect();

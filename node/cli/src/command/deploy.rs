@@ -45,7 +45,8 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
 /// How the deploy of a project, or its plan, treats the stack that it replaces.
 pub(super) fn options(project: &Project, replace: bool) -> DeployOptions {
     let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
-    DeployOptions { folder: folder.map(|folder| folder.display().to_string()), replace }
+    let folder = folder.map(|folder| folder.display().to_string());
+    DeployOptions { folder, replace, keep_replicas: project.uncounted.clone() }
 }
 
 #[cfg(test)]

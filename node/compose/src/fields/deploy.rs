@@ -29,6 +29,8 @@ const CONSTRAINT: &str = "write node.labels.NAME == VALUE, or != instead of ==";
 #[derive(Debug)]
 pub(crate) struct Deploy {
     pub(crate) mode: Mode,
+    /// The file states the number of replicas.
+    pub(crate) has_count: bool,
     pub(crate) reservation: Resources,
     pub(crate) limits: Resources,
     /// Limits and reservations beyond these.
@@ -55,6 +57,7 @@ pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, is_awaited: bool,
     constraints.extend(service.get("platform").and_then(|v| Some((platform(v, log)?, v.place()))));
     Deploy {
         mode,
+        has_count: count.is_some(),
         reservation,
         limits,
         demand,

@@ -29,6 +29,8 @@ const IMAGE_SOURCES: [&str; 3] = ["build", "extends", "provider"];
 #[derive(Debug)]
 pub(crate) struct Read {
     pub(crate) service: Service,
+    /// The file states the number of replicas.
+    pub(crate) has_count: bool,
     pub(crate) ports: Vec<Port>,
     pub(crate) rollout: RolloutPolicy,
     pub(crate) places: Places,
@@ -112,7 +114,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     let service = Service { mode: deploy.mode, spec };
     lone(dunlin_fields.as_ref(), &service, &rollout, log);
     beside_itself(deploy_fields.as_ref(), &service, &rollout, log);
-    Some(Read { service, ports, rollout, places })
+    Some(Read { service, has_count: deploy.has_count, ports, rollout, places })
 }
 
 /// The ports at which others reach a service.

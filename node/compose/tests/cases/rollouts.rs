@@ -71,3 +71,16 @@ fn canaries_are_among_the_replicas() {
         ),
     ]);
 }
+
+#[test]
+fn only_replicated_services_without_a_number_are_uncounted() {
+    let project = good(
+        "services:
+  plain: {image: i}
+  one: {image: i, deploy: {replicas: 1}}
+  scaled: {image: i, scale: 1}
+  job: {image: i, deploy: {mode: replicated-job}}
+  each: {image: i, deploy: {mode: global}}",
+    );
+    assert_eq!(project.uncounted.iter().map(ToString::to_string).collect::<Vec<_>>(), ["plain"]);
+}

@@ -9,8 +9,8 @@ use core::fmt;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint, TaintEffect, Token,
-    TokenId, VolumeName, Waves,
+    Mode, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint, TaintEffect,
+    Token, TokenId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -62,6 +62,24 @@ pub struct DeployOptions {
     pub folder: Option<String>,
     /// Replace the stack even if it looks like another project.
     pub replace: bool,
+    /// The replicated services whose file states no number of replicas. Each keeps the number that it has.
+    #[schemars(with = "BTreeSet<String>")]
+    pub keep_replicas: BTreeSet<ServiceName>,
+}
+
+impl DeployOptions {
+    /// Gives each service of `keep_replicas` the number of replicas that it has now, by its `current` mode.
+    pub fn keep_counts(
+        &self,
+        services: &mut BTreeMap<ServiceName, Service>,
+        current: impl Fn(&ServiceName) -> Option<Mode>,
+    ) {
+        for (name, service) in services.iter_mut().filter(|(name, _)| self.keep_replicas.contains(*name)) {
+            if let (Mode::Replicated(_), Some(kept @ Mode::Replicated(_))) = (service.mode, current(name)) {
+                service.mode = kept;
+            }
+        }
+    }
 }
 
 /// A request.

@@ -80,3 +80,21 @@ fn stack_of_unknown_origin_is_replaced() {
     written(&deploy(&mut flock, 0, &["db"], DeployOptions::default()));
     written(&deploy(&mut flock, 0, &["web"], from("/blog")));
 }
+
+#[test]
+fn deploy_without_a_count_keeps_a_scaling_that_is_not_on_disk_yet() {
+    let uncounted = || DeployOptions { keep_replicas: [key("web").service].into(), ..DeployOptions::default() };
+    let mut flock = Flock::new(1);
+    written(&deploy(&mut flock, 0, &["web"], uncounted()));
+    flock.until("a new service has one replica", 10, |f| f.is_up("web", 1));
+    for replicas in [0, 4] {
+        flock.request(0, Request::Scale { service: key("web"), replicas, ack: Ack::All, timeout: TIMEOUT });
+        let reply = deploy(&mut flock, 0, &["web"], uncounted());
+        let is_warned = written(&reply).warnings.iter().any(|text| text.contains("stays at 0 replicas"));
+        assert_eq!(is_warned, replicas == 0);
+        flock.run(Duration::from_secs(10));
+        assert!(flock.is_up("web", replicas as usize), "{}", flock.describe());
+    }
+    written(&deploy(&mut flock, 0, &["web"], DeployOptions::default()));
+    flock.until("a file that states a count sets it", 10, |f| f.is_up("web", 1));
+}
