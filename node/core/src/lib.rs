@@ -57,6 +57,7 @@ mod settle;
 mod share;
 mod single;
 pub mod skip;
+mod stand_in;
 pub mod storage;
 mod takeover;
 mod tokens;

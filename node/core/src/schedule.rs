@@ -19,6 +19,7 @@ use dunlin_gossip::time::{Duration, Instant};
 use crate::claim;
 use crate::place::{K, Plan, Waiting};
 use crate::rollout::Turns;
+use crate::stand_in::StandIns;
 
 /// Changes of the flock that may improve our place on ladders are answered together, at most this often.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);
@@ -89,6 +90,7 @@ pub(crate) struct Schedule {
     rests_until: Instant,
     /// Of services whose revision changes: which slots may follow.
     pub(crate) turns: Turns,
+    pub(crate) stand_ins: StandIns,
 }
 
 impl Schedule {

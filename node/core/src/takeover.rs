@@ -60,7 +60,9 @@ impl Node {
             return;
         }
         self.schedule.turns.look_anew();
-        for replica in self.schedule.take_dirty(DIRTY_SLICE) {
+        let mut dirty = self.schedule.take_dirty(DIRTY_SLICE);
+        dirty.extend(self.schedule.stand_ins.take_affected(&dirty));
+        for replica in dirty {
             out.cost += 1;
             for id in self.own_of(&replica) {
                 self.resume_unknown(id, now);
@@ -112,6 +114,10 @@ impl Node {
             return Judgement::Stop(leaving.reason().to_string());
         }
         let Some(force) = self.view.wanted(replica).cloned() else {
+            if self.must_stand_in(record) {
+                self.schedule.stand_ins.insert(replica.clone());
+                return Judgement::Keep;
+            }
             // What is not understood here, not here as a whole, or not here yet, is no reason to stop anything.
             let is_known = self.view.understands(&replica.service.stack) && !self.gossip.owes_copy();
             return if is_known { Judgement::Stop("no longer wanted".to_string()) } else { Judgement::Keep };

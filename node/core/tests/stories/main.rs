@@ -25,6 +25,7 @@ mod replacing;
 mod restarts;
 mod rollouts;
 mod shares;
+mod stand_ins;
 mod tokens;
 mod ttl;
 mod versions;

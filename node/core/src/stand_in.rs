@@ -1,0 +1,72 @@
+//! Scaling down never trades a replica that serves for one that fails.
+//!
+//! A service of `n` replicas has the slots 1 to `n`, in every build. So a ready replica of a higher slot stands in for
+//! each wanted slot that fails, and stops once that slot is ready. A stand-in is never moved, restarted or updated.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Allocation, Mode, Phase, ReplicaKey, Slot};
+
+use crate::engine::Node;
+use crate::view::{View, is_lone};
+
+/// The own replicas that stand in for others.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StandIns(BTreeSet<ReplicaKey>);
+
+impl StandIns {
+    /// Takes out the stand-ins whose service has a changed replica. They have to be judged again.
+    pub(crate) fn take_affected(&mut self, changed: &BTreeSet<ReplicaKey>) -> Vec<ReplicaKey> {
+        let is_affected = |own: &&ReplicaKey| changed.iter().any(|replica| replica.service == own.service);
+        let affected: Vec<ReplicaKey> = self.0.iter().filter(is_affected).cloned().collect();
+        self.0.retain(|own| !affected.contains(own));
+        affected
+    }
+
+    /// Notes a stand-in.
+    pub(crate) fn insert(&mut self, replica: ReplicaKey) {
+        self.0.insert(replica);
+    }
+}
+
+impl Node {
+    /// True if an own allocation that is no longer wanted has to go on serving.
+    pub(crate) fn must_stand_in(&self, record: &Allocation) -> bool {
+        let Some(force) = self.view.services().get(&record.replica.service) else { return false };
+        let spec = &force.service.spec;
+        let may_stay = || self.cannot_stay(&record.replica, spec).is_none();
+        record.ready
+            && record.revision == force.revision
+            && !is_lone(&record.replica.service.stack, spec)
+            && !self.view.is_drained(self.me)
+            && is_needed(&self.view, record, force.service.mode)
+            && may_stay()
+    }
+}
+
+/// True if more wanted slots fail than ready surplus slots come before this one.
+fn is_needed(view: &View, surplus: &Allocation, mode: Mode) -> bool {
+    let (Mode::Replicated(_), Slot::Number(_)) = (mode, surplus.replica.slot) else { return false };
+    let (mut ready, mut failing) = (BTreeSet::new(), BTreeSet::new());
+    let claims = view.of_service(&surplus.replica.service);
+    for (node, _, alloc) in claims.take_while(|(.., alloc)| alloc.replica.slot < surplus.replica.slot) {
+        let is_current = view.stands(node) && alloc.revision == surplus.revision;
+        if is_current && alloc.ready {
+            ready.insert(alloc.replica.slot);
+        } else if is_current && is_failing(alloc) {
+            failing.insert(alloc.replica.slot);
+        }
+    }
+    let gaps = failing.difference(&ready).filter(|slot| mode.has(**slot)).count();
+    gaps > ready.iter().filter(|slot| !mode.has(**slot)).count()
+}
+
+/// True for a replica that is not ready although it had its chance. One that only starts for the first time does not count.
+fn is_failing(alloc: &Allocation) -> bool {
+    match alloc.phase {
+        Phase::Unhealthy | Phase::Failed => true,
+        Phase::Pending | Phase::Starting | Phase::Running | Phase::Healthy => alloc.restarts > 0,
+        Phase::Stopping | Phase::Exited => false,
+    }
+}
