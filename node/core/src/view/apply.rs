@@ -188,16 +188,15 @@ impl View {
 
     fn apply_service(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
         let Some(key) = service_key(&id.key) else { return Change::Unreadable };
-        let stack = key.stack.clone();
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
                 skip::taste(&service, "read");
-                self.registers.insert(key, reading(record, service));
+                self.registers.insert(key.clone(), reading(record, service));
             }
             None => drop(self.registers.remove(&key)),
         }
-        self.settle(&stack)
+        self.settle_service(&key)
     }
 
     fn apply_stack(&mut self, state: &State, id: &RecordId) -> Change {
@@ -258,44 +257,6 @@ impl View {
             Some(hlc) => self.deleted.insert(id.clone(), hlc),
             None => self.deleted.remove(id),
         };
-    }
-
-    /// True once every register that a manifest names is held with its stamp or a later one, or was deleted since.
-    pub(super) fn is_complete(&self, stack: &StackName, manifest: &StackManifest) -> bool {
-        let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
-        let is_deleted = |id: &RecordId, stamp: &Hlc| self.deleted.get(id).is_some_and(|hlc| hlc >= stamp);
-        let has_service = |(service, stamp): (&ServiceName, &Hlc)| {
-            let key = key(service);
-            self.registers.get(&key).is_some_and(|r| r.hlc >= *stamp) || is_deleted(&RecordId::service(&key), stamp)
-        };
-        let has_rollout = |(service, stamp): (&ServiceName, &Hlc)| {
-            let key = key(service);
-            self.rollout(&key).is_some_and(|(hlc, _)| hlc >= stamp) || is_deleted(&RecordId::rollout(&key), stamp)
-        };
-        manifest.services.iter().all(has_service) && manifest.attached.rollouts.iter().all(has_rollout)
-    }
-
-    /// Puts a stack's manifest in force, if all of it is here.
-    pub(super) fn settle(&mut self, stack: &StackName) -> Change {
-        let Some(wanted) = self.due(stack) else { return Change::Nothing };
-        let mut changes = Vec::new();
-        let had: Vec<ServiceKey> = self.services_of(stack).map(|(key, _)| key.clone()).collect();
-        for key in had.into_iter().filter(|key| !wanted.iter().any(|(w, _)| w == key)) {
-            let before = self.services.remove(&key);
-            changes.push(ServiceChange { service: key, before });
-        }
-        for (key, force) in wanted {
-            let before = self.services.insert(key.clone(), force.clone());
-            if before.as_ref().is_none_or(|b| b.revision != force.revision || b.service != force.service) {
-                changes.push(ServiceChange { service: key, before });
-            }
-        }
-        changes.iter().for_each(|change| self.recount(&change.service));
-        changes.iter().for_each(|change| self.note_rules(&change.service));
-        for ServiceChange { service, before } in &changes {
-            self.note_follower(service, before.as_ref().map(|before| before.revision));
-        }
-        if changes.is_empty() { Change::Nothing } else { Change::Services(changes) }
     }
 
     /// A service is wanted otherwise, or no longer: so may be its rules about who else is there, and its data.

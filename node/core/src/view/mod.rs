@@ -14,6 +14,7 @@ mod orders;
 mod peers;
 mod refusal;
 mod rollout;
+mod settle;
 mod volume;
 mod wave;
 
@@ -81,6 +82,7 @@ pub struct View {
     registers: BTreeMap<ServiceKey, Register>,
     /// The registers of services and rollouts that were deleted, each with the stamp of its last record.
     deleted: BTreeMap<RecordId, Hlc>,
+    settled: BTreeMap<StackName, settle::Settled>,
     waves: wave::Waves,
     services: BTreeMap<ServiceKey, InForce>,
     /// Those with rules about who else is there, and those that mount volumes.
@@ -127,6 +129,7 @@ impl View {
             added: BTreeMap::new(),
             registers: BTreeMap::new(),
             deleted: BTreeMap::new(),
+            settled: BTreeMap::new(),
             waves: wave::Waves::default(),
             services: BTreeMap::new(),
             particular: BTreeSet::new(),

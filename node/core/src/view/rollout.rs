@@ -295,7 +295,7 @@ impl View {
     }
 
     fn rollout_changed(&mut self, service: ServiceKey) -> Change {
-        let services = match self.settle(&service.stack) {
+        let services = match self.settle_service(&service) {
             Change::Services(services) => services,
             _ => Vec::new(),
         };

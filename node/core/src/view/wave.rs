@@ -58,7 +58,16 @@ impl View {
             }
             None => drop(self.waves.staged.remove(&key)),
         }
-        self.settle(&stack)
+        if self.takes_part_in_wave(&stack) { self.settle(&stack) } else { Change::Nothing }
+    }
+
+    /// True if this node is among the first of a stack's wave, or still acts on one that has ended.
+    pub(super) fn takes_part_in_wave(&self, stack: &StackName) -> bool {
+        self.waves.acting.contains_key(stack) || self.wave(stack).is_some_and(|wave| self.is_first_in(wave))
+    }
+
+    fn is_first_in(&self, wave: &Wave) -> bool {
+        wave.nodes.contains(&self.me) || planted(Bug::WavesIgnored)
     }
 
     pub(super) fn apply_verdict(&mut self, id: &RecordId, record: Option<&Record>) -> Change {
@@ -144,7 +153,7 @@ impl View {
     pub(super) fn due(&mut self, stack: &StackName) -> Option<Vec<(ServiceKey, InForce)>> {
         let acted = self.waves.acting.get(stack).copied();
         let wave = self.wave(stack);
-        if let Some(wave) = wave.filter(|wave| wave.nodes.contains(&self.me) || planted(Bug::WavesIgnored)) {
+        if let Some(wave) = wave.filter(|wave| self.is_first_in(wave)) {
             if self.is_staged(stack, &wave.services) {
                 let (deployed, due) = (wave.deployed, of(stack, wave.services.keys(), &self.waves.staged));
                 self.waves.acting.insert(stack.clone(), deployed);

@@ -1,0 +1,151 @@
+//! Puts a stack in force once all that its manifest names is held.
+//!
+//! A deploy of `n` services arrives as `n` records or more. So the record of one service must cost a look at that service
+//! alone: only a manifest, a wave, or the record that completes a deploy costs a look at the whole stack.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{ServiceKey, ServiceName, StackManifest, StackName};
+use dunlin_gossip::wire::RecordId;
+
+use super::{Change, InForce, ServiceChange, View};
+
+/// The result of the last look at a whole stack that has a manifest, on a node that takes no part in a first wave of it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Settled {
+    /// The manifest is in force.
+    InForce,
+    /// The manifest waits for a record of this service, and perhaps for others.
+    Lacks(ServiceName),
+}
+
+impl View {
+    /// True once every register that a manifest names is held with its stamp or a later one, or was deleted since.
+    pub(super) fn is_complete(&self, stack: &StackName, manifest: &StackManifest) -> bool {
+        let mut named = manifest.services.keys().chain(manifest.attached.rollouts.keys());
+        named.all(|service| self.has_records(stack, manifest, service))
+    }
+
+    /// True if the registers that a manifest names of one service are held, or were deleted since.
+    fn has_records(&self, stack: &StackName, manifest: &StackManifest, service: &ServiceName) -> bool {
+        let key = ServiceKey { stack: stack.clone(), service: service.clone() };
+        let is_deleted = |id: &RecordId, stamp: &Hlc| self.deleted.get(id).is_some_and(|hlc| hlc >= stamp);
+        let has_service = |stamp: &Hlc| {
+            self.registers.get(&key).is_some_and(|r| r.hlc >= *stamp) || is_deleted(&RecordId::service(&key), stamp)
+        };
+        let has_rollout = |stamp: &Hlc| {
+            self.rollout(&key).is_some_and(|(hlc, _)| hlc >= stamp) || is_deleted(&RecordId::rollout(&key), stamp)
+        };
+        manifest.services.get(service).is_none_or(has_service)
+            && manifest.attached.rollouts.get(service).is_none_or(has_rollout)
+    }
+
+    /// Puts a stack's manifest in force, if all of it is here.
+    pub(super) fn settle(&mut self, stack: &StackName) -> Change {
+        let due = self.due(stack);
+        self.note_settled(stack, due.is_some());
+        let Some(wanted) = due else { return Change::Nothing };
+        let named: BTreeSet<&ServiceKey> = wanted.iter().map(|(key, _)| key).collect();
+        let gone = self.services_of(stack).filter(|(key, _)| !named.contains(key));
+        let gone: Vec<_> = gone.map(|(key, _)| (key.clone(), None)).collect();
+        self.put_in_force(gone.into_iter().chain(wanted.into_iter().map(|(key, force)| (key, Some(force)))))
+    }
+
+    /// Settles a stack after a change that concerns only one of its services. The result is that of [`View::settle`].
+    pub(super) fn settle_service(&mut self, key: &ServiceKey) -> Change {
+        let stack = &key.stack;
+        if self.acted_wave(stack).is_some() {
+            return Change::Nothing;
+        }
+        // A stack does not wait for its damaged records, which only the whole look knows.
+        let settled = self.settled.get(stack).filter(|_| !self.is_damaged(stack));
+        let (Some(settled), Some((_, manifest))) = (settled, self.stacks.get(stack)) else {
+            return self.settle(stack);
+        };
+        match settled {
+            Settled::InForce if self.has_records(stack, manifest, &key.service) => {
+                let is_named = manifest.services.contains_key(&key.service)
+                    || self.added.get(stack).is_some_and(|added| added.contains_key(&key.service));
+                let force = self.registers.get(key).filter(|_| is_named).map(|register| self.in_force(key, register));
+                self.put_in_force([(key.clone(), force)])
+            }
+            Settled::InForce => self.settle(stack),
+            Settled::Lacks(first) => {
+                let mut rest = manifest.services.range(first..).map(|(service, _)| service);
+                match rest.find(|service| !self.has_records(stack, manifest, service)).cloned() {
+                    Some(next) => {
+                        self.settled.insert(stack.clone(), Settled::Lacks(next));
+                        Change::Nothing
+                    }
+                    None => self.settle(stack),
+                }
+            }
+        }
+    }
+
+    fn note_settled(&mut self, stack: &StackName, is_in_force: bool) {
+        let manifest = self.stacks.get(stack).filter(|_| !self.takes_part_in_wave(stack));
+        let settled = manifest.and_then(|(_, manifest)| {
+            if is_in_force {
+                return Some(Settled::InForce);
+            }
+            let lacking = manifest.services.keys().find(|service| !self.has_records(stack, manifest, service));
+            lacking.cloned().map(Settled::Lacks)
+        });
+        match settled {
+            Some(settled) => self.settled.insert(stack.clone(), settled),
+            None => self.settled.remove(stack),
+        };
+    }
+
+    /// Sets or removes services in force, and reports those that changed.
+    fn put_in_force(&mut self, services: impl IntoIterator<Item = (ServiceKey, Option<InForce>)>) -> Change {
+        let mut changes = Vec::new();
+        for (service, force) in services {
+            let before = match &force {
+                Some(force) => self.services.insert(service.clone(), force.clone()),
+                None => self.services.remove(&service),
+            };
+            if before.as_ref().map(|b| (b.revision, &b.service)) != force.as_ref().map(|f| (f.revision, &f.service)) {
+                changes.push(ServiceChange { service, before });
+            }
+        }
+        changes.iter().for_each(|change| self.recount(&change.service));
+        changes.iter().for_each(|change| self.note_rules(&change.service));
+        for ServiceChange { service, before } in &changes {
+            self.note_follower(service, before.as_ref().map(|before| before.revision));
+        }
+        if changes.is_empty() { Change::Nothing } else { Change::Services(changes) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::dependency::tests::waiting;
+
+    #[test]
+    fn record_of_one_service_leaves_the_others_of_its_stack_unvisited() {
+        let (mut view, web) = waiting();
+        let (hlc, stack) = (Hlc(1), web.stack.clone());
+        let force = view.services[&web].clone();
+        let register = crate::view::Register { hlc, value: force.service, revision: force.revision, record: 0 };
+        let key = |name| ServiceKey { stack: stack.clone(), service: ServiceName::new(name).expect("a name") };
+        let services = ["a", "b", "c"].map(|name| (key(name).service, hlc)).into();
+        view.stacks.insert(stack.clone(), (hlc, StackManifest { deployed: hlc, services, ..StackManifest::default() }));
+        view.settle(&stack);
+        for (name, settled) in [("a", Settled::Lacks(key("b").service)), ("c", Settled::Lacks(key("b").service))] {
+            view.registers.insert(key(name), register.clone());
+            assert!(matches!(view.settle_service(&key(name)), Change::Nothing));
+            assert_eq!(view.settled[&stack], settled);
+        }
+        view.registers.insert(key("b"), register);
+        view.settle_service(&key("b"));
+        assert_eq!(view.services_of(&stack).count(), 3, "the last record puts all in force");
+        view.services.remove(&key("c"));
+        view.settle_service(&key("a"));
+        assert!(!view.services.contains_key(&key("c")), "only a look at the whole stack would restore it");
+    }
+}
