@@ -235,7 +235,9 @@ impl Node {
             }
         }
         busy |= self.drain(now, wall, out) || self.gossip.flaps() > self.flaps;
-        busy |= self.wake.is_some_and(|at| at <= now) || self.crons.is_due(wall);
+        busy |= self.wake.is_some_and(|at| at <= now);
+        self.follow_cluster_clock(busy, now, wall);
+        busy |= self.crons.is_due(wall);
         if busy || is_probed || self.own_wake.is_some_and(|at| at <= now) {
             self.work(busy, now, wall, out);
             self.finish(now, wall, out);

@@ -244,7 +244,7 @@ impl Node {
         let displaced = hold.filter(|_| self.view.highest_epoch(replica).is_some());
         // Without a majority nobody could run it now: the room is for others.
         let is_silent = || force.service.spec.prefer == Prefer::Majority && !self.has_majority();
-        displaced.or_else(|| is_silent().then_some(now + RETRY))
+        displaced.or_else(|| (is_silent() || self.awaits_cluster_clock(replica)).then_some(now + RETRY))
     }
 
     /// A replica came or went: others may be waiting to be near to its like, or away from it.

@@ -7,6 +7,7 @@
 //! The first two are pure functions of a calendar and a moment. The rules of time zones are part of the program and never read from the host: two
 //! nodes must come to the same moments, or each runs what the other does not know of.
 
+mod clock;
 mod dates;
 mod parse;
 mod tend;

@@ -1,14 +1,16 @@
 //! When this node looks at the calendar again, and what that changes for the replicas that it watches.
 //!
-//! A node begins what is due by its own clock only. A wall clock may be set while this node sleeps, so what is due is held against
-//! it at each call; between two runs a service costs nothing else.
+//! Runs are due by the cluster's clock. A wall clock may be set while this node sleeps, so each call compares what is due
+//! with it; between two runs a service costs nothing else.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{ReplicaKey, ServiceKey};
+use dunlin_gossip::face::MemberState;
+use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
+use super::clock::ClusterClock;
 use crate::engine::Node;
 
 /// Of which services to look at the calendar, and when.
@@ -18,6 +20,7 @@ pub(crate) struct Crons {
     changed: BTreeSet<ServiceKey>,
     /// When a run is due, or is not to be begun any more.
     due: BTreeSet<(Wall, ServiceKey)>,
+    clock: ClusterClock,
 }
 
 impl Crons {
@@ -30,7 +33,7 @@ impl Crons {
 
     /// True if there is something to look at by this clock.
     pub(crate) fn is_due(&self, wall: Wall) -> bool {
-        !self.changed.is_empty() || self.due.first().is_some_and(|(at, _)| *at <= wall)
+        !self.changed.is_empty() || self.due.first().is_some_and(|(at, _)| *at <= self.clock.time(wall))
     }
 
     /// When to look, by this clock.
@@ -38,7 +41,7 @@ impl Crons {
         if !self.changed.is_empty() {
             return Some(now);
         }
-        self.due.first().map(|(at, _)| now + Duration::from_millis(at.0.saturating_sub(wall.0)))
+        self.due.first().map(|(at, _)| now + Duration::from_millis(at.0.saturating_sub(self.clock.time(wall).0)))
     }
 
     fn take(&mut self, wall: Wall) -> BTreeSet<ServiceKey> {
@@ -57,11 +60,33 @@ impl Node {
         all.iter().for_each(|service| self.crons.look(service));
     }
 
+    /// Keeps the calendar's clock at the cluster's. `is_busy` says that this call may open or claim a run.
+    pub(crate) fn follow_cluster_clock(&mut self, is_busy: bool, now: Instant, wall: Wall) {
+        if self.view.scheduled().next().is_none() {
+            self.crons.clock = ClusterClock::default();
+            return;
+        }
+        let is_urgent = is_busy || self.crons.is_due(wall);
+        // A jump forward is noticed by what is due. After a jump back, runs may be open that are not due yet.
+        if self.crons.clock.follow((now, wall), is_urgent, || self.gossip.clock_offset()) {
+            self.look_at_calendar();
+        }
+    }
+
+    /// True for the slot of a run while other nodes are alive whose clocks this node has not heard yet.
+    pub(crate) fn awaits_cluster_clock(&self, replica: &ReplicaKey) -> bool {
+        let is_peer = |(node, state)| node != self.me && state == MemberState::Alive;
+        matches!(replica.slot, Slot::Run(..))
+            && self.gossip.clock_offset().is_none()
+            && self.gossip.members().any(is_peer)
+    }
+
     /// Opens and closes the runs of services whose time has come, or of which something changed.
     pub(crate) fn tend_crons(&mut self, wall: Wall) {
         if !self.crons.is_due(wall) {
             return;
         }
+        let wall = self.crons.clock.time(wall);
         for service in self.crons.take(wall) {
             self.crons.due.retain(|(_, other)| *other != service);
             let Some(judged) = self.view.judge_runs(&service, wall) else { continue };

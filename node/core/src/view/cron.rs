@@ -1,7 +1,7 @@
 //! What is known of work that is done again and again: which runs may be worked on now.
 //!
 //! That is a function of the deploy, of a wall clock, of ends (which only grow), and of which runs are known to have been begun.
-//! Every node comes to its own answer by its own clock, and nobody leads; who knows less of ends or beginnings has other runs
+//! Every node comes to its own answer by the cluster's clock, and nobody leads; who knows less of ends or beginnings has other runs
 //! open for a while, hence at least once. Never again: a run whose end is known, and none that is older than the last
 //! ones of which it is kept how they ended, since the ends of those are gone.
 

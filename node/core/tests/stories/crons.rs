@@ -6,7 +6,9 @@ use std::time::Duration;
 use dunlin_core::cron::parse;
 use dunlin_core::face::{Ack, Exit, Reply, Request};
 use dunlin_core::query::{self, ServiceRow};
-use dunlin_gossip::model::{Cron, Job, Missed, Mode, Overlap, Prefer, RestartCondition, Service, Slot};
+use dunlin_gossip::model::{
+    Constraint, ConstraintOp, Cron, Job, Missed, Mode, Overlap, Prefer, RestartCondition, Service, Slot,
+};
 use dunlin_gossip::time::Wall;
 
 use super::flock::{Flock, id, key, service};
@@ -279,4 +281,28 @@ fn what_cannot_be_scheduled_is_refused() {
     let (_, text) = refused(&flock.deploy(0, &[("tidy", cron(Cron { zone, ..each_minute() }))]));
     assert!(text.contains("no time zone 'Europe/Atlantis'"), "{text}");
     assert_eq!(id(0), flock.hosts[0].id);
+}
+
+#[test]
+fn host_whose_clock_is_weeks_ahead_starts_no_run_early_and_none_is_lost() {
+    for boots_so in [false, true] {
+        let mut flock = Flock::new(3);
+        // Only the host with the wrong clock can run it.
+        let mut hourly = cron(Cron::of(parse("@hourly").expect("a calendar"), Job::default()));
+        let on_n2 = Constraint { attribute: "node.labels.zone".into(), op: ConstraintOp::Equal, value: "z2".into() };
+        hourly.spec.constraints.push(on_n2);
+        written(&flock.deploy(0, &[("report", hourly)]));
+        flock.run(Duration::from_secs(5));
+        flock.hosts[2].ahead = Duration::from_secs(40 * 86_400);
+        if boots_so {
+            flock.kill(2);
+            flock.boot(2);
+        }
+        flock.run(Duration::from_secs(120));
+        assert_eq!(starts(&flock), [0; 0], "boots so: {boots_so}");
+        let due = (flock.wall().0 / 3_600_000 + 1) * 3_600;
+        flock.until("the run starts", 3_600, |f| !starts(f).is_empty());
+        assert_eq!(starts(&flock), [due]);
+        assert!((flock.wall().0 / 1_000).abs_diff(due) <= 5, "it starts on time");
+    }
 }

@@ -1,0 +1,80 @@
+//! The time by which schedules are due: this host's clock, or the cluster's median where the two differ by seconds.
+
+use dunlin_gossip::time::{Duration, Instant, Wall};
+
+/// Clocks that differ by at most so many milliseconds count as equal: a measured offset includes the delay of a packet.
+const TOLERANCE_MS: u64 = 5_000;
+/// The median takes a sort of all members, so an idle node reads it only this often.
+const REFRESH: Duration = Duration::from_secs(1);
+/// After a step of the host's clock the offsets of the others are measured again. That takes a few rounds of probes.
+const REMEASURE: Duration = Duration::from_secs(5);
+
+/// The host's clock with a correction.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClusterClock {
+    /// Milliseconds to add to the host's clock.
+    correction: i64,
+    /// Both clocks of the host at the last call.
+    last: Option<(Instant, Wall)>,
+    /// When the median was read last.
+    read_at: Option<Instant>,
+    /// The median is not read before this.
+    held_until: Instant,
+}
+
+impl ClusterClock {
+    /// The corrected time.
+    pub(super) const fn time(&self, wall: Wall) -> Wall {
+        Wall(wall.0.saturating_add_signed(self.correction))
+    }
+
+    /// Follows the host's clock and the median's `offset` from it, which `is_urgent` reads at once. True if the corrected
+    /// time jumps back.
+    pub(super) fn follow(
+        &mut self,
+        (now, wall): (Instant, Wall),
+        is_urgent: bool,
+        offset: impl FnOnce() -> Option<i64>,
+    ) -> bool {
+        if let Some((then, shown)) = self.last.replace((now, wall)) {
+            let expected = shown.0.saturating_add(now.as_millis().saturating_sub(then.as_millis()));
+            let step = wall.0.cast_signed().saturating_sub(expected.cast_signed());
+            if step.unsigned_abs() > TOLERANCE_MS {
+                // The step counts only once the others have had the time to contradict it.
+                self.correction = self.correction.saturating_sub(step);
+                self.held_until = now + REMEASURE;
+            }
+        }
+        if now < self.held_until || !(is_urgent || self.read_at.is_none_or(|at| at + REFRESH <= now)) {
+            return false;
+        }
+        self.read_at = Some(now);
+        let correction = offset().filter(|offset| offset.unsigned_abs() > TOLERANCE_MS).unwrap_or(0);
+        let before = core::mem::replace(&mut self.correction, correction);
+        correction < before && correction.abs_diff(before) > TOLERANCE_MS / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 86_400_000;
+
+    #[test]
+    fn offset_within_the_tolerance_is_ignored() {
+        let mut clock = ClusterClock::default();
+        clock.follow((Instant::ZERO, Wall(DAY)), true, || Some(-400));
+        assert_eq!(clock.time(Wall(DAY)), Wall(DAY));
+    }
+
+    #[test]
+    fn lone_node_follows_a_step_back_after_a_pause_and_reports_it() {
+        let (mut clock, at) = (ClusterClock::default(), Instant::from_millis);
+        clock.follow((at(0), Wall(9 * DAY)), true, || None);
+        assert!(!clock.follow((at(1_000), Wall(DAY)), true, || None));
+        assert_eq!(clock.time(Wall(DAY)), Wall(9 * DAY + 1_000));
+        assert!(clock.follow((at(6_000), Wall(DAY + 5_000)), false, || None));
+        assert_eq!(clock.time(Wall(DAY + 5_000)), Wall(DAY + 5_000));
+    }
+}
