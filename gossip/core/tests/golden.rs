@@ -280,6 +280,11 @@ fn shipments_and_subpaths_keep_their_bytes() {
 }
 
 #[test]
+fn unset_variables_keep_their_bytes() {
+    golden(&ContainerOption::UnsetVariables(vec!["A".to_owned()]), "3c010141");
+}
+
+#[test]
 fn ways_to_another_revision() {
     let back = UpdatePolicy {
         parallelism: 2,

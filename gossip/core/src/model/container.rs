@@ -137,6 +137,8 @@ pub enum ContainerOption {
     Subpaths(BTreeMap<String, String>),
     /// No node pulls its image: `pull_policy: never`.
     NeverPull,
+    /// Variables that the container does not have, although its image may set them.
+    UnsetVariables(Vec<String>),
 }
 
 impl Image {

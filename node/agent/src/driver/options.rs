@@ -33,6 +33,7 @@ fn set_one(
     use ContainerOption as O;
     match option {
         O::User(user) => body.user = Some(user),
+        O::UnsetVariables(names) => unset_variables(names, body),
         O::Hostname(name) => body.hostname = Some(name),
         O::CapAdd(names) => host.cap_add = Some(names),
         O::CapDrop(names) => host.cap_drop = Some(names),
@@ -89,6 +90,13 @@ fn set_one(
         // The core times health checks.
         O::StartInterval(_) => {}
     }
+}
+
+/// An engine removes the image's variable for a name without `=`. Variables that the node sets stay.
+fn unset_variables(mut names: Vec<String>, body: &mut ContainerCreateBody) {
+    let set = body.env.get_or_insert_default();
+    names.retain(|name| !set.iter().any(|pair| pair.split_once('=').is_some_and(|(other, _)| other == name)));
+    set.extend(names);
 }
 
 fn set_security(mut options: Vec<String>, host: &mut HostConfig) {

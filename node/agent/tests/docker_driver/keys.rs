@@ -291,3 +291,15 @@ async fn image_s_own_port_variable_wins_over_the_default_but_not_over_the_file()
     host.exit(1).await;
     assert_eq!(host.log(None).await, "3000 80 80\n");
 }
+
+#[tokio::test]
+async fn variable_without_a_value_unsets_the_image_s() {
+    let Some(image) = image("variable_without_a_value_unsets_the_image_s", &["ENV GONE=1 KEPT=2"]) else { return };
+    let mut host = Host::new().await;
+    let mut spec = host.spec(1, &image.name, "echo ${GONE-unset} $KEPT $GREETING");
+    let Workload::Docker(container) = &mut spec.workload else { panic!("no container") };
+    container.options.push(ContainerOption::UnsetVariables(["GONE", "GREETING"].map(String::from).into()));
+    host.run(spec).await;
+    host.exit(1).await;
+    assert_eq!(host.log(None).await, "unset 2 hello\n");
+}

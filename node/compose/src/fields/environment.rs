@@ -1,10 +1,10 @@
 //! `environment`: a mapping or a list, with values taken from the caller's variables where none is given.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::model::PortSpec;
+use dunlin_gossip::model::{ContainerOption, PortSpec, Workload};
 
 use super::ports::Port;
 use crate::interpolate::Variables;
@@ -23,19 +23,23 @@ pub(crate) fn told(ports: &[Port]) -> BTreeMap<String, Option<u16>> {
 }
 
 /// The variables that a service sets. What the node tells it (`told`) may be said as well, but not otherwise.
+/// A variable that gets no value is unset in a container, as in Compose.
 pub(crate) fn environment(
     value: &Value<'_>,
     given: Variables<'_>,
     told: &BTreeMap<String, Option<u16>>,
+    workload: Option<&mut Workload>,
     log: &mut Log<'_>,
 ) -> BTreeMap<String, String> {
     let mut found: BTreeMap<String, String> = BTreeMap::new();
+    let mut named = BTreeSet::new();
     let mut add = |name: &str, text: Option<&str>, at: &Value<'_>, mark: Mark, log: &mut Log<'_>| {
         if !is_good_name(name, at, mark, log) {
             return;
         }
         // The last mention of a variable wins, also one without a value.
         found.remove(name);
+        named.insert(name.to_string());
         if let Some(text) = text.map(ToString::to_string).or_else(|| given(name)) {
             if let Some(port) = told.get(name)
                 && port.is_none_or(|port| text != port.to_string())
@@ -66,6 +70,10 @@ pub(crate) fn environment(
             }
         }
         Kind::Scalar(_) => value.wrong(log, "a mapping or a list", FORMS),
+    }
+    named.retain(|name| !found.contains_key(name));
+    if let Some(Workload::Docker(image)) = workload.filter(|_| !named.is_empty()) {
+        image.options.push(ContainerOption::UnsetVariables(named.into_iter().collect()));
     }
     found
 }

@@ -67,7 +67,8 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         at.error(log, "the service has two health checks", "keep one of 'healthcheck' and 'x-dunlin.healthcheck'");
     }
     let told = if context.is_exec { environment::told(&ports) } else { BTreeMap::new() };
-    let environment = fields.get("environment").map(|v| environment::environment(v, given, &told, log));
+    let environment =
+        fields.get("environment").map(|v| environment::environment(v, given, &told, workload.as_mut(), log));
     let deploy_fields = fields.get("deploy").and_then(|v| Fields::quiet(&schema::DEPLOY, v));
     let mut places = Places::default();
     let (mut placing, more) = placing::placing(&fields, dunlin_fields.as_ref(), workload.as_mut(), &mut places, log);

@@ -102,7 +102,11 @@ fn expected_facts(service: &Value, model: &Value) -> Facts {
         let each = |fact: &dyn Fn(&Value) -> String| items(value).map(fact).collect::<Vec<_>>();
         let found = match key.as_str() {
             "command" | "entrypoint" => vec![format!("{:?}", words(value))],
-            "environment" | "labels" | "sysctls" => pairs(value),
+            "environment" => {
+                let unset = members(value).filter(|(_, value)| value.is_null()).map(|(name, _)| name.clone());
+                unset.chain(pairs(value)).collect()
+            }
+            "labels" | "sysctls" => pairs(value),
             "ports" => each(&|port| {
                 let published = Some(text(&port["published"])).filter(|published| published != "0").unwrap_or_default();
                 let is_local = port["host_ip"] == "127.0.0.1";
@@ -261,6 +265,7 @@ fn container_facts(image: &Image) -> Vec<String> {
             ContainerOption::Configs(files) => ("configs", files.iter().map(|file| file.target.clone()).collect()),
             ContainerOption::Secrets(files) => ("secrets", files.iter().map(|file| file.target.clone()).collect()),
             ContainerOption::Mounts(mounts) => ("volumes", mounts.iter().map(actual_mount).collect()),
+            ContainerOption::UnsetVariables(names) => ("environment", names.clone()),
             other => ("unexpected", vec![format!("{other:?}")]),
         };
         facts.extend(values.iter().map(|value| format!("{key}: {value}")));

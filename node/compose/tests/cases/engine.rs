@@ -205,3 +205,10 @@ fn decimal_mode_of_a_secret_means_what_yaml_says_with_a_warning() {
         project.services.values().flat_map(|s| s.spec.workload.files()).map(|file| file.mode).collect();
     assert_eq!(modes, [0o440]);
 }
+
+#[test]
+fn variable_without_a_value_is_unset_in_a_container() {
+    let project = good(&wrap("image: i\nenvironment: [NOWHERE, LATER, LATER=1]"));
+    let service = project.services.into_values().next().expect("one service");
+    assert_eq!(service.spec.workload.options(), [ContainerOption::UnsetVariables(vec!["NOWHERE".to_string()])]);
+}

@@ -19,7 +19,7 @@ fn other_spelling_means_the_same_without_warning() {
         ("platform: linux", ""),
         ("platform: amd64", "platform: linux/amd64"),
         ("platform: linux/arm/v7", "deploy: {placement: {constraints: [node.platform.arch == arm]}}"),
-        ("environment: [A=1, B=1, A=2, B]", "environment: {A: 2}"),
+        ("environment: [A=1, B=1, A=2, B]", "environment: {A: 2, B: }"),
         ("environment: ['A B=1']", "environment: {A B: 1}"),
         ("labels: [a=1, a=2]\ndeploy: {labels: {a: 3}}", "labels: {a: 2}"),
         ("ports: ['80:80', '80:80/TCP', 81, 81]", "ports: ['80:80', 81]"),
