@@ -312,7 +312,9 @@ impl Site {
                 .ok()?;
         self.ports.extend(ports.iter().map(|port| (port.protocol, port.outer)));
         let epoch = claim::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
-        let (id, claim) = claim::first(self.node, replica, force, ports, devices, epoch, self.wall);
+        let (id, mut claim) = claim::first(self.node, replica, force, ports, devices, epoch, self.wall);
+        // It has run since before the beginning, so it need not prove that it stays up.
+        claim.ready_once = force.service.spec.health.is_none();
         let id = RecordId::allocation(self.node, id);
         Some(self.state.stage_actual(self.wall, id, Some(&codec::encode(&claim))))
     }
