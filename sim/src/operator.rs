@@ -1,18 +1,20 @@
 //! The operators: people and programs that write at nodes of their choice, and remember what they were promised.
 
+mod file;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::face::{Ack, Input, OrderEdit, ProblemKind, Reply, Request, RequestId};
 use dunlin_gossip::canary::COMPILED_IN;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Asker, Cron, HealthCheck, Job, Mode, PortSpec, Prefer, Probe, Protocol, ReplicaKey, Resources,
-    RestartCondition, RestartPolicy, RolloutPolicy, Service, ServiceKey, ServiceName, ServiceSpec, Share, Slot,
-    StackName, StopPolicy, Taint, TaintEffect, Waves,
+    AllocId, Asker, Mode, ReplicaKey, Service, ServiceKey, ServiceName, Share, Slot, StackName, Taint, TaintEffect,
+    Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
+pub(crate) use self::file::{file, policies, service, service_key, stack};
 use crate::door::Door;
 use crate::event::Event;
 use crate::host::Host;
@@ -22,7 +24,6 @@ use crate::net::HostNo;
 use crate::promise::{About, Promise};
 use crate::queue::{Nanos, SECOND};
 use crate::scenario::{Count, Files, Order, RolloutWord, ServiceLine, Swallowed, WaveLine};
-use crate::workload::Behaviour;
 use crate::world::World;
 
 /// An operator gives a node so long to answer.
@@ -109,95 +110,6 @@ impl Operator {
         self.pending.insert(self.requests, pending);
         RequestId(self.requests)
     }
-}
-
-/// The stack that scenarios deploy.
-pub(crate) fn stack() -> StackName {
-    StackName::new("sim").unwrap_or_else(|e| unreachable!("`sim` is a name: {e}"))
-}
-
-pub(crate) fn service_key(name: &str) -> Option<ServiceKey> {
-    Some(ServiceKey { stack: stack(), service: ServiceName::new(name).ok()? })
-}
-
-/// A service of a line at a version.
-pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Service {
-    let behaviour = Behaviour { version, ..line.behaviour };
-    if let Some(model) = &line.model {
-        return modelled(model, &behaviour, replicas);
-    }
-    let is_job = behaviour.finish_ms > 0;
-    let job = Job { completions: replicas, parallelism: line.parallelism, backoff_limit: u32::MAX, ..Job::default() };
-    let mode = match line.cron {
-        Some(cron) => Mode::Cron(Cron { job, ..cron }),
-        None if is_job => Mode::Job(job),
-        None => Mode::Replicated(replicas),
-    };
-    let condition = if is_job { RestartCondition::OnFailure } else { RestartCondition::Any };
-    Service {
-        mode,
-        spec: ServiceSpec {
-            workload: behaviour.workload(),
-            environment: BTreeMap::new(),
-            ports: vec![PortSpec { name: "http".to_owned(), target: None, published: None, protocol: Protocol::Tcp }],
-            health: Some(HealthCheck {
-                probe: Probe::Http { port: "http".to_owned(), path: "/".to_owned() },
-                interval: Duration::from_secs(2),
-                timeout: Duration::from_secs(1),
-                retries: 3,
-                start_period: Duration::from_secs(5),
-            }),
-            restart: RestartPolicy {
-                condition,
-                delay: Duration::from_secs(1),
-                max_attempts: None,
-                window: Duration::from_secs(5),
-            },
-            stop: StopPolicy { signal: "SIGTERM".to_owned(), grace: Duration::from_secs(5) },
-            reservation: behaviour.reserve,
-            limits: Resources::default(),
-            constraints: Vec::new(),
-            priority: line.priority,
-            prefer: if behaviour.lone { Prefer::Majority } else { Prefer::Ready },
-            placing: Default::default(),
-            later: Default::default(),
-        },
-    }
-}
-
-/// A service as its author has it, but for what it runs.
-fn modelled(model: &Service, behaviour: &Behaviour, replicas: u32) -> Service {
-    let mut service = model.clone();
-    service.spec.workload = behaviour.workload();
-    match &mut service.mode {
-        Mode::Replicated(count) => *count = replicas,
-        Mode::Job(job) | Mode::Cron(Cron { job, .. }) => job.completions = replicas,
-        _ => {}
-    }
-    service
-}
-
-/// What the file of the stack says at this version and moment, and how many replicas of each service.
-pub(crate) fn file(
-    lines: &[ServiceLine],
-    (version, at): (u64, Nanos),
-    hosts: u32,
-) -> (BTreeMap<ServiceName, Service>, BTreeMap<ServiceKey, u32>) {
-    let (mut services, mut counts) = (BTreeMap::new(), BTreeMap::new());
-    for line in lines {
-        let Some(key) = service_key(&line.name) else { continue };
-        let replicas = line.replicas_at(at, hosts);
-        services.insert(key.service.clone(), service(line, version, replicas));
-        counts.insert(key, replicas);
-    }
-    (services, counts)
-}
-
-/// How services go over to a new version, where their lines say so.
-pub(crate) fn policies(lines: &[ServiceLine], hosts: u32) -> BTreeMap<ServiceName, RolloutPolicy> {
-    let policies = lines.iter().map(|line| (line, line.rollout_among(hosts)));
-    let stated = policies.filter(|(_, policy)| *policy != RolloutPolicy::default());
-    stated.filter_map(|(line, policy)| Some((service_key(&line.name)?.service, policy))).collect()
 }
 
 impl World {

@@ -133,8 +133,7 @@ impl Node {
             Request::RemoveNode { node, ack, timeout } => self.exclude(id, node, Keep { ack, timeout }, now, wall),
             Request::Order { node, edit, ack, timeout } => {
                 let (batch, warnings) = self.ordering(node, &edit, wall)?;
-                self.may_edit(&batch)?;
-                self.write(asked(warnings), batch, Keep { ack, timeout }, now, wall)
+                self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::HouseVolume { volume, node, stack, ack, timeout } => {
                 let batch = self.housing(&volume, node, stack, wall)?;

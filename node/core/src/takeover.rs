@@ -113,15 +113,7 @@ impl Node {
         if let Some(leaving) = &self.leaving {
             return Judgement::Stop(leaving.reason().to_string());
         }
-        let Some(force) = self.view.wanted(replica).cloned() else {
-            if self.must_stand_in(record) {
-                self.schedule.stand_ins.insert(replica.clone());
-                return Judgement::Keep;
-            }
-            // What is not understood here, not here as a whole, or not here yet, is no reason to stop anything.
-            let is_known = self.view.understands(&replica.service.stack) && !self.gossip.owes_copy();
-            return if is_known { Judgement::Stop("no longer wanted".to_string()) } else { Judgement::Keep };
-        };
+        let Some(force) = self.view.wanted(replica).cloned() else { return self.judge_unwanted(id) };
         self.config.at_hand.take(force.record);
         skip::taste(&force.service, "act");
         if let Some(judgement) = self.judge_job(record, &force) {
@@ -176,6 +168,18 @@ impl Node {
             Some(_) => Judgement::Stop("the new revision is claimed elsewhere".to_string()),
             None => Judgement::Replace(force),
         }
+    }
+
+    /// Judges an own allocation whose slot is not wanted.
+    fn judge_unwanted(&mut self, id: AllocId) -> Judgement {
+        let Some(record) = self.owned.map.get(&id).map(|own| &own.record) else { return Judgement::Keep };
+        if self.must_stand_in(record) {
+            self.schedule.stand_ins.insert(record.replica.clone());
+            return Judgement::Keep;
+        }
+        // What is not understood here, not here as a whole, or not here yet, is no reason to stop anything.
+        let is_known = self.view.understands(&record.replica.service.stack) && !self.gossip.owes_copy();
+        if is_known { Judgement::Stop("no longer wanted".to_string()) } else { Judgement::Keep }
     }
 
     /// True if the rules of a new revision about who else is there let it begin where an own replica of the old one runs.
