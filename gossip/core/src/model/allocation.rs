@@ -271,7 +271,7 @@ pub struct Refusal {
     pub count: u32,
     /// Until when (the refuser's wall clock; observers count the rest on their own monotonic clock).
     pub until: Wall,
-    /// Who holds the port, if the reason is a taken port and the driver found out.
+    /// The holder of the port, if the reason is a taken port and the driver found it.
     #[serde(default)]
     pub holder: Tail<Option<PortHolder>>,
 }

@@ -77,7 +77,7 @@ impl Constraint {
     }
 }
 
-/// Who holds a port that a replica needs.
+/// The holder of a port that a replica needs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PortHolder {
     /// The DNS server of the node's own agent.

@@ -15,13 +15,13 @@ use crate::hash::{hash64, mix};
 pub struct Shipment {
     /// The path on the deploying host, without `.`, `..` or a trailing slash.
     pub source: String,
-    /// What a node does with the content.
+    /// How a node uses the content.
     pub purpose: Purpose,
     /// The content.
     pub tree: FileTree,
 }
 
-/// What a node does with a [`Shipment`].
+/// The ways in which a node uses a [`Shipment`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Purpose {
     /// The node keeps a copy in its data directory, and mounts that copy in place of the path.
@@ -39,7 +39,7 @@ pub struct FileTree(pub Vec<TreeEntry>);
 pub struct TreeEntry {
     /// The path below the root; empty for the root itself.
     pub path: String,
-    /// What it is.
+    /// Its type, with the content of a file or the target of a link.
     pub kind: EntryKind,
     /// Its owner.
     pub uid: u32,
@@ -49,7 +49,7 @@ pub struct TreeEntry {
     pub mode: u32,
 }
 
-/// What a [`TreeEntry`] is.
+/// The type of a [`TreeEntry`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum EntryKind {
     /// A regular file.

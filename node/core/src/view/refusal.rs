@@ -23,7 +23,7 @@ pub struct RefusalView {
     pub revision: RevisionId,
     /// Why.
     pub reason: RefusalReason,
-    /// Who holds the port, if that is the reason and it is known.
+    /// The holder of the port, if a taken port is the reason and its holder is known.
     pub holder: Option<PortHolder>,
     /// Until when.
     pub until: Instant,
