@@ -73,7 +73,7 @@ pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Probl
     }
 }
 
-/// What the records say about data, and about a stack's last deploy.
+/// The recorded facts about data and about a stack's last deploy.
 pub(crate) fn storage(node: &Node, stack: Option<&StackName>) -> Cluster {
     Cluster::of(node.view(), stack)
 }

@@ -87,7 +87,7 @@ pub(crate) struct Rotated {
     pub(crate) tokens: Vec<TokenId>,
 }
 
-/// What a name means that a live node shares with dead ones, as after a host was reinstalled.
+/// The rule for a name that a live node shares with dead ones, as after a host was reinstalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Namesakes {
     /// The live node.
@@ -134,7 +134,7 @@ pub(crate) enum Call {
     Conflict(String, oneshot::Sender<Result<RecordId, Problem>>),
     /// The home of a volume that nobody mounts.
     Volume(VolumeName, oneshot::Sender<Result<NodeId, Problem>>),
-    /// What the records say about data, and about a stack's last deploy.
+    /// The recorded facts about data and about a stack's last deploy.
     Storage(Option<StackName>, oneshot::Sender<Cluster>),
     /// The allocation whose output is wanted.
     Locate(OutputOf, oneshot::Sender<Result<Located, Problem>>),
@@ -148,7 +148,7 @@ pub(crate) enum Call {
     Zone(oneshot::Sender<Arc<Zone>>),
     /// How many members are alive, if another one is not, and at which of these addresses none of them is.
     Searchers(Vec<SocketAddr>, oneshot::Sender<Option<Searchers>>),
-    /// What a deploy of this stack needs to know to pin its images.
+    /// The facts that a deploy of this stack needs to pin its images.
     Pinning(StackName, oneshot::Sender<Pinning>),
     /// The images that revisions name.
     ImagesInUse(oneshot::Sender<BTreeSet<String>>),

@@ -26,7 +26,7 @@ pub struct DeployBody {
     /// Everything in it.
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub services: BTreeMap<ServiceName, Service>,
-    /// What the deploying host has at each mounted path. Without an entry a path is mounted as it stands.
+    /// The state of each mounted path on the deploying host. Without an entry a path is mounted as it stands.
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub paths: BTreeMap<String, LocalPath>,
@@ -61,7 +61,7 @@ pub struct PlanBody {
     /// Everything in it.
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub services: BTreeMap<ServiceName, Service>,
-    /// What the deploying host has at each mounted path. Without an entry a path is mounted as it stands.
+    /// The state of each mounted path on the deploying host. Without an entry a path is mounted as it stands.
     #[serde(default)]
     #[schemars(with = "BTreeMap<String, ModelObject>")]
     pub paths: BTreeMap<String, LocalPath>,
@@ -436,7 +436,7 @@ pub struct CheckRow {
 pub struct ErrorBody {
     /// What was wrong.
     pub error: String,
-    /// What kind: `bad-request`, `not-found`, `method-not-allowed`, `denied`, `too-many`, `unavailable`, `timed-out`.
+    /// One of `bad-request`, `not-found`, `method-not-allowed`, `denied`, `too-many`, `unavailable`, `timed-out`.
     pub kind: String,
     /// What to do about it; empty if the error says it all.
     #[serde(default)]

@@ -22,7 +22,7 @@ pub(super) struct Live {
     pub(super) id: String,
     pub(super) stack: Option<StackName>,
     pub(super) stop: Option<Stopping>,
-    /// Of what may run only under one; none once its guard is gone.
+    /// The lease of a container that needs one to run; none once its guard is gone.
     pub(super) lease: Option<Lease>,
     /// Exit code 0 ends it for good.
     pub(super) may_be_done: bool,
