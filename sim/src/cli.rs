@@ -8,20 +8,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::rng::Seed;
 
-pub use crate::invariant::Violation;
+pub use crate::check::Violation;
 pub use crate::report::Report;
 pub use crate::report::json::{Outcome, Timed};
-pub use crate::shrink::{Progress, Shrunk};
-pub use crate::story::tell;
-pub use crate::watch::Watch;
+pub use crate::search::shrink::{Progress, Shrunk};
+pub use crate::search::story::tell;
+pub use crate::trace::progress::Watch;
 
-use crate::queue::SECOND;
-use crate::recording::Recording;
 use crate::report;
 use crate::scenario::{MAX_HOSTS, Recorded, Scenario, ServiceLine, names, parse, parse_with, text};
-use crate::swarm;
-use crate::trail;
+use crate::search::swarm;
+use crate::trace::causes;
+use crate::trace::recording::Recording;
 use crate::world::World;
+use crate::world::queue::SECOND;
 
 /// The scenario that every seed draws anew.
 const SWARM: &str = "swarm";
@@ -155,7 +155,7 @@ pub fn run_reported(options: &RunOptions, watch: &Watch) -> Result<(Vec<Outcome>
     let mut recording = recordings.pop().flatten().map_or_else(|| again(shown), Ok)?;
     let concerns = std::mem::take(&mut recording.chronicle.concerns);
     let scenario = source.scenario(shown.seed, options.nodes);
-    recording.chronicle.pasts = trail::look_back(scenario, Seed(shown.seed), concerns, watch);
+    recording.chronicle.pasts = causes::look_back(scenario, Seed(shown.seed), concerns, watch);
     let slowest = slower.map(|outcome| Ok::<_, String>((outcome, again(outcome)?))).transpose()?;
     let slowest = slowest.as_ref().map(|(outcome, recording)| (*outcome, recording));
     let report = Report::new(options, &outcomes, (shown, &recording), slowest)?;
@@ -310,7 +310,7 @@ pub fn replay(file: &str, watch: &Watch) -> Result<Replayed, String> {
 /// The file cannot be read, has recorded nothing, or breaks no promise any more.
 pub fn shrink(file: &str, budget: u64, progress: &mut dyn FnMut(Progress)) -> Result<Shrunk, String> {
     let (scenario, recorded) = load_trace(file)?;
-    crate::shrink::shrink(&scenario, recorded.seed, budget, progress)
+    crate::search::shrink::shrink(&scenario, recorded.seed, budget, progress)
 }
 
 fn load_trace(file: &str) -> Result<(Scenario, Recorded), String> {

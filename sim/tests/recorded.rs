@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use dunlin_gossip::model::Strategy;
+use dunlin_sim::bench::placing::{Contest, PlaceOptions, Placed, place};
 use dunlin_sim::cli::{Outcome, RunOptions, run_scenario};
-use dunlin_sim::placing::{Contest, PlaceOptions, Placed, place};
 use dunlin_sim::scenario::{Scenario, Source, parse_with};
 
 const REST: &str = "name: recorded\nabout: a flock lives through what was recorded elsewhere\nhosts: 6\nstart: running\n\

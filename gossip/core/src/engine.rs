@@ -46,7 +46,7 @@ use writes::{Waiting, WallClock};
 
 pub use crate::spread::pace::TooFast;
 
-use crate::face::{
+use crate::contract::{
     Boot, GossipEvent, GossipInput, GossipOutput, GossipOutputs, LinkId, MemberState, Notice, NoticeLevel, PersistOp,
     PersistSeq,
 };

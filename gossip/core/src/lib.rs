@@ -5,7 +5,7 @@
 //! records, each a mergeable register, kept in a persistent hash trie; new records are pushed over links, and peers whose
 //! root hashes differ walk their tries until they have found the difference. [`engine::Gossip`] composes the two.
 //!
-//! Reading order: [`id`], [`time`], [`hlc`], [`model`], [`few`], [`paged`], [`wire`], [`state`], `member`, `spread`, [`face`], [`engine`].
+//! Reading order: [`id`], [`time`], [`hlc`], [`model`], [`few`], [`paged`], [`wire`], [`state`], `member`, `spread`, [`contract`], [`engine`].
 //!
 //! This crate must never read a clock, open a socket, spawn, sleep, iterate a map of unspecified order, or draw
 //! randomness except from the generator that it was given. `no_std` and clippy enforce it.
@@ -15,8 +15,8 @@
 extern crate alloc;
 
 pub mod canary;
+pub mod contract;
 pub mod engine;
-pub mod face;
 pub mod few;
 pub mod hash;
 pub mod hlc;

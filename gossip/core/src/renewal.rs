@@ -5,7 +5,7 @@
 //! holds the new authority (and trusts both), then everybody shows a certificate by it, then the old one is trusted no more.
 //! Nodes that are away hold nothing up: when they return they find their certificate refused, and fetch what they missed.
 
-use crate::face::MemberState;
+use crate::contract::MemberState;
 use crate::hash::mix;
 use crate::id::NodeId;
 use crate::limits::MAX_CLOCK_AHEAD;

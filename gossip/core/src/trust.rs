@@ -8,7 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
-use crate::face::PeerChange;
+use crate::contract::PeerChange;
 use crate::id::NodeId;
 use crate::model::RosterEntry;
 use crate::paged::Paged;

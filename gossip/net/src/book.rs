@@ -1,6 +1,6 @@
 //! The book of peers: who is admitted, under which key, and where each was last heard.
 //!
-//! It follows the roster by [`PeerChange`](dunlin_gossip::face::PeerChange) and decides nothing itself, except which of a
+//! It follows the roster by [`PeerChange`](dunlin_gossip::contract::PeerChange) and decides nothing itself, except which of a
 //! peer's addresses to use: the source of its newest authentic packet, else its addresses in turn until one answers.
 
 use std::collections::{HashMap, HashSet};

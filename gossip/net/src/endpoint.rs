@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
-use dunlin_gossip::face::{FrameClass, LinkId, PeerChange};
+use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
 use dunlin_gossip::id::{Generation, NodeId};
 use quinn::{Endpoint, EndpointConfig};
 use quinn_proto::HashedConnectionIdGenerator;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use dunlin_gossip::face::LinkId;
+use dunlin_gossip::contract::LinkId;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::Record;
 

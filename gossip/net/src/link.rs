@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dunlin_gossip::face::{FrameClass, LinkId};
+use dunlin_gossip::contract::{FrameClass, LinkId};
 use dunlin_gossip::limits::{MAX_FRAME, MAX_LINK_QUEUE};
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{Notify, mpsc};

@@ -304,7 +304,7 @@ pub(crate) async fn greet(conn: &Conn, mine: Generation) -> Result<(SendStream, 
 mod tests {
     use std::task::Poll;
 
-    use dunlin_gossip::face::PeerChange;
+    use dunlin_gossip::contract::PeerChange;
     use dunlin_gossip::model::{NodeName, RosterEntry};
     use dunlin_gossip::time::Wall;
     use tokio::sync::mpsc;

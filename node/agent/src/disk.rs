@@ -17,7 +17,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use dunlin_core::query::register_text;
-use dunlin_gossip::face::{PersistOp, PersistSeq};
+use dunlin_gossip::contract::{PersistOp, PersistSeq};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{ClusterId, Generation, hex};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::Problem;
+use dunlin_core::contract::Problem;
 use dunlin_core::images::{Lookup, PullPolicy, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use crate::api::Context;
 use crate::api::call::Door;
+use crate::api::relay;
 use crate::driver::Drivers;
-use crate::relay;
 
 /// Lookups under way at a time: more than nearly every file has images.
 const MAX_LOOKUPS: usize = 32;

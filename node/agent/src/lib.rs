@@ -4,41 +4,22 @@
 //! drivers, the name server and the API, each of which speaks with the loop through one bounded channel. The agent
 //! decides nothing about placement, membership or names: it carries inputs to the core and does what the core puts out.
 //!
-//! Reading order: [`settings`], [`setup`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keep`].
+//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`], `status`.
 
-mod addresses;
-mod admit;
 pub mod api;
-pub mod clock;
-mod commands;
-mod custody;
-mod directories;
 pub mod disk;
-mod doctor;
+pub mod dns;
 pub mod driver;
-mod events;
-pub mod gpus;
 pub mod host;
+pub mod identity;
 mod images;
-pub mod keep;
-mod listens;
-pub mod lock;
-mod metrics;
-mod names;
-mod open_files;
-mod read;
-mod relay;
-pub mod resolvers;
+pub mod keeper;
 mod run;
-mod seeds;
 pub mod settings;
-pub mod setup;
 mod shutdown;
-mod sight;
 mod start;
+mod status;
 pub mod storage;
-mod twins;
-mod watch;
 mod watchdog;
 
 pub use shutdown::{ShutdownError, stop_processes};

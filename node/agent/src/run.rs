@@ -12,11 +12,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::{DriverEvent, Event, EventKind, Input, Output, Outputs, Reply, Request, RequestId};
+use dunlin_core::contract::{DriverEvent, Event, EventKind, Input, Output, Outputs, Reply, Request, RequestId};
 use dunlin_core::images::{self, Pinning};
-use dunlin_core::skip::AtHand;
+use dunlin_core::poison::AtHand;
 use dunlin_core::{Node, query};
-use dunlin_gossip::face::{GossipEvent, GossipInput, GossipOutput, NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, NoticeLevel, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Asker;
 use dunlin_net::{Handed, Net, NetEvent};
@@ -25,18 +25,20 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::admit::{Certifier, Newcomer};
 use crate::api::call::Call;
 use crate::api::queue::{CallQueue, answer_listing};
-use crate::clock;
-use crate::custody::Custody;
+use crate::api::read;
+use crate::api::relay;
 use crate::disk::{Disk, Progress};
+use crate::dns::Names;
 use crate::driver::Drivers;
-use crate::events::EventLog;
-use crate::names::Names;
-use crate::watch::Watch;
+use crate::host::clock;
+use crate::identity::certificates::Custody;
+use crate::identity::join::{Certifier, Newcomer};
+use crate::identity::seeds;
+use crate::status::counters::Watch;
+use crate::status::events::EventLog;
 use crate::watchdog::Pulse;
-use crate::{read, relay, seeds};
 
 /// A turn that takes longer is logged.
 const SLOW_TURN: Duration = Duration::from_millis(100);
@@ -320,7 +322,9 @@ impl Agent {
             Call::Request(asker, request, back) => self.request(Pending::Api(back), asker, request),
             Call::List(listing, clients) => answer_listing(self.list(listing), clients),
             Call::Allocations(key, back) => drop(back.send(read::json(&query::allocations_of(&self.node, &key)))),
-            Call::UnneededDirectories(idle, back) => drop(back.send(crate::directories::unneeded(&self.node, idle))),
+            Call::UnneededDirectories(idle, back) => {
+                drop(back.send(crate::storage::work_dirs::unneeded(&self.node, idle)))
+            }
             Call::Ask(question, back) => drop(back.send(read::question(&self.node, *question))),
             Call::Names(ids, back) => {
                 drop(back.send(ids.into_iter().map(|id| read::name(&self.node, id)).collect()));

@@ -9,9 +9,9 @@ use std::time::Duration;
 use dunlin_dns::{Network, Upstream};
 use dunlin_gossip::model::{NodeName, Resources, Supply};
 
+use crate::dns::resolvers::WorkloadDns;
 use crate::driver::PublishOn;
-use crate::gpus::Gpu;
-use crate::resolvers::WorkloadDns;
+use crate::host::gpus::Gpu;
 
 /// The agent's port, UDP.
 pub const PORT: u16 = 7400;

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use dunlin_net::{Credentials, NodeKeys};
 
 use crate::driver::quit;
-use crate::lock::{DataLock, LockError};
-use crate::open_files;
-use crate::setup::SetupError;
+use crate::host::open_files;
+use crate::identity::lock::{DataLock, LockError};
+use crate::identity::setup::SetupError;
 
 /// Why processes may still run.
 #[derive(Debug, thiserror::Error)]

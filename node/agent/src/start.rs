@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::Node;
-use dunlin_core::face::{DriverEvent, EventKind, NodeConfig, Outputs};
-use dunlin_core::skip::AtHand;
+use dunlin_core::contract::{DriverEvent, EventKind, NodeConfig, Outputs};
+use dunlin_core::poison::AtHand;
 use dunlin_dns::DnsError;
+use dunlin_gossip::contract::{Boot, NoticeLevel};
 use dunlin_gossip::engine::Timing;
-use dunlin_gossip::face::{Boot, NoticeLevel};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{Behind, NodeHeader, NodeName, RosterEntry, Tail};
 use dunlin_gossip::rng::Seed;
@@ -25,20 +25,23 @@ use dunlin_net::{Asking, Net, NetConfig, NetError};
 use tokio::sync::mpsc;
 
 use crate::api::call::Door;
+use crate::api::read;
 use crate::api::{Api, ApiError};
-use crate::custody::{self, Custody};
 use crate::disk::{self, Disk, DiskError, Loaded};
+use crate::dns::Names;
+use crate::dns::resolvers::{self, Resolvers};
 use crate::driver::{Drivers, DriversConfig};
-use crate::lock::{DataLock, LockError};
-use crate::names::Names;
-use crate::resolvers::{self, Resolvers};
+use crate::host::addresses;
+use crate::host::clock;
+use crate::identity::certificates::{self, Custody};
+use crate::identity::duplicate_node::{self, Overtaken, Whereabouts};
+use crate::identity::lock::{DataLock, LockError};
+use crate::identity::seeds;
+use crate::identity::setup::{self, Membership, SetupError};
 use crate::run::{Agent, Asked, End, Parts, Sources, poison};
-use crate::seeds;
 use crate::settings::Settings;
-use crate::setup::{self, Membership, SetupError};
-use crate::twins::{self, Overtaken, Whereabouts};
 use crate::watchdog::{self, Pulse};
-use crate::{addresses, clock, host, images, read};
+use crate::{host, images};
 
 /// Events of the network that wait for the loop.
 const NET_QUEUE: usize = 4_096;
@@ -148,14 +151,14 @@ const MAX_LEFT_OUT: usize = 64;
 /// [`AgentError`], in one line with the remedy.
 pub fn run(settings: Settings) -> Result<(), AgentError> {
     let _lock = DataLock::take(&settings.data_dir)?;
-    crate::open_files::raise();
+    host::open_files::raise();
     let ended = boots(&settings);
     if let Err(error) = &ended
-        && let Some(twin) = twins::met(error)
+        && let Some(twin) = duplicate_node::met(error)
     {
         // Not only at the end: workloads may take long for theirs.
         tracing::error!("{error}");
-        twins::end_workloads(&settings, twin);
+        duplicate_node::end_workloads(&settings, twin);
     }
     ended
 }
@@ -250,7 +253,7 @@ async fn agent(
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
     let lookout = tokio::spawn(resolvers::look(door.clone(), resolvers, cluster.to_string()));
-    let sweeper = tokio::spawn(crate::directories::sweep(door.clone(), Arc::clone(&agent.drivers)));
+    let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(door.clone(), Arc::clone(&agent.drivers)));
     let releases = tokio::spawn(images::release_unused(door.clone(), Arc::clone(&agent.drivers)));
     let seeds = tokio::spawn(seeds::tend(settings.join.clone(), agent.me, door, agent.net.clone(), seeds::resolve));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
@@ -272,7 +275,7 @@ async fn agent(
 
 /// Everything up to the loop, or how it ended before. May be dropped at any time, as a crash may come at any time.
 async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Result<Result<Up, Ended>, AgentError> {
-    let membership = custody::freshen(setup::member(settings).await?, settings)?;
+    let membership = certificates::freshen(setup::member(settings).await?, settings)?;
     let cluster = membership.credentials.cluster;
     let seed = seed().map_err(|source| AgentError::System { what: "randomness", source })?;
     let chance = seed.split("generation").rng().next_u64();
@@ -292,8 +295,8 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
     // Before anything is sent: peers who hear of a newer boot would make the other agent believe that its disk is old. And before
     // anybody looks at workloads: the keepers of those that run belong to the other directory, so that here they seem to be gone.
     let (entry, header) = (own_entry(&loaded.records, me), own_header(&loaded.records, me));
-    let elsewhere = twins::own_addresses(settings, &net, entry, header, at);
-    twins::refuse(settings, &net, &elsewhere, past.asking).await?;
+    let elsewhere = duplicate_node::own_addresses(settings, &net, entry, header, at);
+    duplicate_node::refuse(settings, &net, &elsewhere, past.asking).await?;
 
     let (driver_events, driver_queue) = mpsc::channel(DRIVER_QUEUE);
     let resolvers = Arc::new(Resolvers::new(&settings.domain));
@@ -362,7 +365,7 @@ async fn close(
     elsewhere: &[SocketAddr],
 ) -> Result<Ended, AgentError> {
     let clone = match &end {
-        End::DiskIsOld(_) => twins::refuse(settings, &agent.net, elsewhere, Asking::Runs).await,
+        End::DiskIsOld(_) => duplicate_node::refuse(settings, &agent.net, elsewhere, Asking::Runs).await,
         End::Stopped | End::Fatal(_) | End::Outlasted(_) | End::Poisoned { .. } => Ok(false),
     };
     agent.net.close().await;
@@ -372,7 +375,7 @@ async fn close(
     let has_outlasted = clone?;
     match end {
         End::Stopped => Ok(Ended::Stopped),
-        End::Outlasted(at) => Err(twins::found(settings, at)),
+        End::Outlasted(at) => Err(duplicate_node::found(settings, at)),
         End::Fatal(text) => Err(AgentError::Fatal(text)),
         End::DiskIsOld(newest) => {
             tracing::warn!("this node's disk is older than what its peers know of it; starting anew");

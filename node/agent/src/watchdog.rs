@@ -125,7 +125,7 @@ fn begin_again(program: &Path, what: &str, [events, calls]: [usize; 2]) -> ! {
     #[cfg(feature = "test-faults")]
     again.env_remove(STICK);
     // The next agent hands the limit that it starts with to its workloads.
-    let _best_effort = crate::open_files::restore(crate::open_files::original());
+    let _best_effort = crate::host::open_files::restore(crate::host::open_files::original());
     let error = again.exec();
     tracing::error!(%error, "the agent cannot replace itself and ends");
     std::process::exit(CANNOT)

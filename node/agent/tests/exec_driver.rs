@@ -17,9 +17,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dunlin_agent::dns::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
-use dunlin_agent::resolvers::Resolvers;
-use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, StartSpec, Trial};
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, StartSpec, Trial};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
     AllocId, Exec, Probe, Protocol, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey, ServiceName, Slot,
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
     let first = args.next();
     if first.as_deref() == Some("keep") {
-        let code = dunlin_agent::keep::main(args);
+        let code = dunlin_agent::keeper::main(args);
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
     let filter = first.filter(|word| !word.starts_with('-')).unwrap_or_default();
@@ -648,14 +648,14 @@ const STUBBORN: &str = "trap '' TERM; setsid sh -c 'trap \"\" TERM; echo stray $
                         echo me $$; while :; do sleep 0.01; done";
 
 fn leased(attempt: u32, lease: Duration) -> (StartSpec, dunlin_gossip::time::Instant) {
-    let until = dunlin_agent::clock::now() + lease;
+    let until = dunlin_agent::host::clock::now() + lease;
     (StartSpec { lease: Some(until), ..spec(attempt, STUBBORN) }, until)
 }
 
 async fn a_lease_ends_what_runs_under_it() {
     let mut host = Host::new().await;
     let (start, _) = leased(1, Duration::from_secs(2));
-    let until = dunlin_agent::clock::now() + Duration::from_secs(4);
+    let until = dunlin_agent::host::clock::now() + Duration::from_secs(4);
     host.drivers.command(DriverCommand::Start(Box::new(start)));
     assert!(matches!(host.event().await, DriverEvent::Started { .. }));
     host.log_has("stray ").await;
@@ -663,7 +663,7 @@ async fn a_lease_ends_what_runs_under_it() {
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until });
     host.drivers.command(DriverCommand::Extend { alloc: alloc(), until: until - Duration::from_secs(3) });
     assert_eq!(host.exit(1).await, Exit::Signal(9));
-    assert!(dunlin_agent::clock::now() >= until, "the later word counts");
+    assert!(dunlin_agent::host::clock::now() >= until, "the later word counts");
     assert!(!runs(&pid_in(&log, "me")) && !runs(&pid_in(&log, "stray")));
     assert!(host.log(None).await.contains("its lease is over"));
     // What comes too late is not started.
@@ -686,7 +686,7 @@ async fn a_lease_ends_it_without_an_agent() {
     let pid = pid_in(&host.log(None).await, "me");
     let record = host.dir.join(format!("allocs/{}/1/exit", alloc()));
     host = host.again(async || until_true("the exit record", PATIENCE, async || record.exists()).await).await;
-    assert!(dunlin_agent::clock::now() >= until && !runs(&pid));
+    assert!(dunlin_agent::host::clock::now() >= until && !runs(&pid));
     let exit = Some(Exit::Signal(9));
     assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit }]);
 }

@@ -17,8 +17,8 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use dunlin_agent::clock;
-use dunlin_core::face::{DriverCommand, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_agent::host::clock;
+use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;
 
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
     let first = args.next().unwrap_or_default();
     if first == "keep" {
-        let code = dunlin_agent::keep::main(args);
+        let code = dunlin_agent::keeper::main(args);
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
     // The first that fails ends them all, and says where.

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_core::images::PullPolicy;
-use dunlin_core::never::{Part, exclude, never, unanswered_service, unanswered_stack};
+use dunlin_core::requests::contradictions::{Part, exclude, never, unanswered_service, unanswered_stack};
 use dunlin_core::storage::PathUse;
 use dunlin_gossip::limits::MAX_SERVICES;
 use dunlin_gossip::model::{

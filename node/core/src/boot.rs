@@ -9,8 +9,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::contract::{Base as GossipBase, MemberState, NoticeLevel};
 use dunlin_gossip::engine::{Gossip, GossipConfig};
-use dunlin_gossip::face::{Base as GossipBase, MemberState, NoticeLevel};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase, Refusal, ReplicaKey, Slot, UpdateOrder};
 use dunlin_gossip::state::State;
@@ -19,9 +19,9 @@ use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
 use crate::allocation::{Claimed, Own};
+use crate::contract::{Adopted, DriverCommand, EventKind, NodeConfig, Output, Outputs};
+use crate::dns_names::Names;
 use crate::engine::Node;
-use crate::face::{Adopted, DriverCommand, EventKind, NodeConfig, Output, Outputs};
-use crate::names::Names;
 use crate::view::View;
 
 /// For so long after a boot an owner that nobody has heard of is not taken for down.
@@ -106,7 +106,7 @@ impl View {
     }
 }
 
-/// What many nodes boot from alike, put together once: see [`gossip::Base`](dunlin_gossip::face::Base).
+/// What many nodes boot from alike, put together once: see [`gossip::Base`](dunlin_gossip::contract::Base).
 #[derive(Clone, Debug)]
 pub struct Base {
     pub(crate) gossip: GossipBase,

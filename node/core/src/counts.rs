@@ -1,11 +1,11 @@
 //! How much a node has put out since its start: for people, and to hold a simulated flock against a real one. Counting must
 //! never decide anything.
 
-use dunlin_gossip::face::GossipOutput;
+use dunlin_gossip::contract::GossipOutput;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::face::Output;
+use crate::contract::Output;
 
 /// What a node has put out since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, JsonSchema)]

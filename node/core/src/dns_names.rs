@@ -11,13 +11,13 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Endpoint, Reach, ReplicaKey, ServiceKey, ServiceKind, Slot};
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_names::{About, Instance, NameChange};
 
-use crate::face::{Output, Outputs};
+use crate::contract::{Output, Outputs};
 use crate::view::{InForce, Known, View};
 
 /// Services with at most so many instances are told at once.
@@ -286,7 +286,8 @@ mod tests {
     use dunlin_names::{Answer, Fqdn, Wanted, Zone};
 
     use super::*;
-    use crate::{alone, claim};
+    use crate::claims::rules;
+    use crate::test_node;
 
     const ONE: NodeId = NodeId([1; 16]);
     const OTHER: NodeId = NodeId([2; 16]);
@@ -312,7 +313,7 @@ mod tests {
             for (slot, node) in [(1, ONE), (2, OTHER)] {
                 view.set_member(node, state);
                 let replica = replica(name, slot);
-                let (id, claim) = claim::first(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+                let (id, claim) = rules::first(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
                 let (name, protocol, reach) = (name.into(), Protocol::Tcp, Reach::Flock);
                 let ports = Vec::from([PublishedPort { name, protocol, inner: 80, outer: 80, reach }]);
                 let endpoint = Endpoint { instance: None, node: address(node), ports };
@@ -377,7 +378,7 @@ mod tests {
 
     #[test]
     fn what_runs_on_a_node_whose_first_address_changes_has_the_second_still() {
-        let (mut view, mut header) = (ready_on(MemberState::Alive), alone::header());
+        let (mut view, mut header) = (ready_on(MemberState::Alive), test_node::header());
         let second = Some(IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 1_u16]));
         header.supply.presence.second_address = Tail(second);
         let mut moves = |view: &mut View, to: IpAddr| {

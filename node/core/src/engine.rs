@@ -8,39 +8,39 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use dunlin_gossip::engine::Gossip;
-use dunlin_gossip::face::{
+use dunlin_gossip::contract::{
     Boot, GossipEvent, GossipInput, GossipOutput, GossipOutputs, MemberReason, MemberState, NoticeLevel, PeerChange,
     PersistSeq,
 };
+use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Flaps, ReplicaKey, Slot};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId};
 
-use crate::ack::Acks;
+use crate::allocation::past::Past;
 use crate::allocation::{Owned, earliest};
 use crate::boot::{Base, Start, gossip_config};
+use crate::claims::holddown;
+use crate::claims::isolation::Isolation;
+use crate::claims::rebalance::Share;
+use crate::claims::schedule::Schedule;
+use crate::contract::{DriverEvent, EventKind, Input, NodeConfig, Output, Outputs};
 use crate::counts::Counts;
-use crate::cron::Crons;
-use crate::drain::Draining;
-use crate::face::{DriverEvent, EventKind, Input, NodeConfig, Output, Outputs};
-use crate::holddown;
-use crate::isolation::Isolation;
-use crate::job::Jobs;
-use crate::leave::Leaving;
-use crate::log::Log;
-use crate::majority::Majority;
-use crate::merge::Merges;
-use crate::names::{self, Names};
-use crate::past::Past;
-use crate::request::is_there;
-use crate::schedule::Schedule;
-use crate::share::Share;
-use crate::tokens::Tokens;
+use crate::dns_names::{self, Names};
+use crate::event_log::Log;
+use crate::jobs::Jobs;
+use crate::jobs::cron::Crons;
+use crate::lease::Majority;
+use crate::nodes::drain::Draining;
+use crate::nodes::leave::Leaving;
+use crate::nodes::tokens::Tokens;
+use crate::requests::ack::Acks;
+use crate::requests::is_there;
+use crate::requests::merge::Merges;
+use crate::rollout::wave::Waves;
 use crate::view::{Change, ServiceChange, View};
-use crate::wave::Waves;
 
 /// Outputs for which a buffer is kept between calls.
 const KEPT_OUTPUTS: usize = 32;
@@ -470,7 +470,7 @@ impl Node {
         self.watch_isolation(node, state, reason, now);
         self.share.disturbed(self.view.nodes().len(), now);
         self.majority_member(node, state, now);
-        if names::is_told_otherwise(before, state) {
+        if dns_names::is_told_otherwise(before, state) {
             self.names.node(node);
         }
         self.look_at_homes(node, now);

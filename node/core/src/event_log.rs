@@ -6,13 +6,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write as _;
 
-use dunlin_gossip::face::{MemberReason, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberReason, MemberState, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::RecordId;
 
-use crate::face::{Event, EventKind, Output, Outputs};
+use crate::contract::{Event, EventKind, Output, Outputs};
 
 /// Events of one call.
 const MAX_EVENTS: usize = 512;

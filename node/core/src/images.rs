@@ -14,7 +14,7 @@ use dunlin_gossip::model::{DriverKind, Image, Service, ServiceName, ServiceSpec,
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
-use crate::request::listed;
+use crate::requests::listed;
 use crate::storage::apply::renew_dependents;
 use crate::view::View;
 

@@ -14,12 +14,12 @@ use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::RecordId;
 
+use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::face::EventKind;
 use crate::query;
 
 /// Nothing.

@@ -5,17 +5,17 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 
+use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
-use dunlin_gossip::face::Boot;
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{DriverKind, NodeHeader, NodeName, Platform, Resources};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, WireVersion};
 
+use crate::contract::{NodeConfig, Outputs};
 use crate::engine::Node;
-use crate::face::{NodeConfig, Outputs};
-use crate::skip::AtHand;
+use crate::poison::AtHand;
 
 /// The time on its wall clock.
 pub(crate) const WALL: Wall = Wall(1_700_000_000_000);

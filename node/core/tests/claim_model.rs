@@ -2,14 +2,14 @@
 //!
 //! Each claimant has its own true claim and an old view of each other's, which may catch up at any moment and in any number
 //! of jumps (a one-writer register: later versions replace earlier ones, versions may be skipped). The rules are the real
-//! ones of `dunlin_core::claim`. Explored exhaustively: from every reachable state, every possible next event. A state in
+//! ones of `dunlin_core::claims::rules`. Explored exhaustively: from every reachable state, every possible next event. A state in
 //! which nothing can happen any more must have exactly one live claim: never all stopped for good, never two for good.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail by panic")]
 
 use std::collections::BTreeSet;
 
-use dunlin_core::claim::{ClaimView, next_epoch, should_yield};
+use dunlin_core::claims::rules::{ClaimView, next_epoch, should_yield};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Epoch, Prefer};

@@ -8,11 +8,11 @@ use std::ops::RangeInclusive;
 use serde::Serialize;
 
 use crate::cli::{RunOptions, check, run_watched};
-use crate::measure::{Quantiles, Sample};
 use crate::report::json::{Outcome, Timed};
 use crate::report::sweep::{page, svg};
 use crate::scenario::MAX_HOSTS;
-use crate::watch::Watch;
+use crate::trace::measure::{Quantiles, Sample};
+use crate::trace::progress::Watch;
 
 /// More sizes make no better curve.
 const MAX_SIZES: usize = 24;

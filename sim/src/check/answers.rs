@@ -16,8 +16,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_names::Instance;
 
-use crate::host_set::HostSet;
-use crate::net::HostNo;
+use crate::world::host_set::HostSet;
+use crate::world::net::HostNo;
 
 /// An instance, as names tell it.
 pub(crate) type Place = (Slot, NodeId);
@@ -310,7 +310,7 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::operator::service_key;
+    use crate::operators::service_key;
 
     const HOSTS: u32 = 3;
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use dunlin_gossip::model::{AllocId, Naming, ReplicaKey, ServiceKey};
 
-use crate::host_set::HostSet;
-use crate::net::HostNo;
-use crate::queue::{Nanos, SECOND};
-use crate::truth::Instance;
-use crate::workload::Process;
+use crate::check::truth::Instance;
 use crate::world::World;
+use crate::world::host_set::HostSet;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Process;
 
 /// An instance that its own node answers with no more, while it runs on.
 #[derive(Debug)]

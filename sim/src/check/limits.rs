@@ -1,16 +1,16 @@
 //! What the scenario says that its figures may come to, judged at its end.
 
 use super::{p3_crons, p7_share};
-use crate::concern::When;
-use crate::inside;
-use crate::measure::seconds;
-use crate::net::HostNo;
+use crate::check::node_view;
+use crate::trace::measure::seconds;
+use crate::trace::subjects::When;
 use crate::world::World;
+use crate::world::net::HostNo;
 
 /// The most that any agent holds of what exists no more, and which.
 fn remains(world: &World) -> Option<(u64, HostNo)> {
     let exists = |node| world.by_id.contains_key(&node);
-    world.judged().filter_map(|host| Some((inside::remains(host.node.as_ref()?, exists), host.no))).max()
+    world.judged().filter_map(|host| Some((node_view::remains(host.node.as_ref()?, exists), host.no))).max()
 }
 
 impl World {

@@ -3,7 +3,10 @@
 //! P4 and P8 hold at every moment. P1, P3, P5 and the wholeness of names are *eventually* promises: once faults and writes
 //! have ended, they must hold within the scenario's `settle` and hold at its end. P2 is judged at the end.
 
+pub(crate) mod answers;
+pub(crate) mod draining_answers;
 mod limits;
+pub(crate) mod node_view;
 mod p11_removed;
 pub(crate) mod p1_convergence;
 pub(crate) mod p2_disk_first;
@@ -25,22 +28,23 @@ pub(crate) mod p6_at_most_one;
 pub(crate) mod p7_share;
 pub(crate) mod p8_answers;
 pub(crate) mod p8_honest_names;
+pub(crate) mod truth;
 
 use std::collections::BTreeMap;
 
 use dunlin_gossip::model::{Service, ServiceKey};
 use serde::Serialize;
 
-use crate::concern::{Concern, When};
-use crate::event::Event;
-use crate::host::Host;
-use crate::host_names::HostNames;
-use crate::measure::seconds;
-use crate::net::HostNo;
-use crate::queue::{MS, Nanos, SECOND};
 use crate::scenario::{Scenario, Start};
-use crate::trail::Trails;
+use crate::trace::causes::Trails;
+use crate::trace::measure::seconds;
+use crate::trace::subjects::{Concern, When};
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::host::Host;
+use crate::world::host_names::HostNames;
+use crate::world::net::HostNo;
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// While something is on its way to all, it is looked at so often; and first so long after it began.
 const BUSY_PAUSE: Nanos = 50 * MS;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_core::face::RolloutOrder;
-use dunlin_core::place::{self, Ground, Misfit, Scene, Waiting};
+use dunlin_core::contract::RolloutOrder;
+use dunlin_core::placement::{self, Ground, Misfit, Scene, Waiting};
 use dunlin_core::view::Known;
 use dunlin_core::{Node, query};
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::{Actor, Generation, NodeId};
 use dunlin_gossip::model::{
     AllocId, Finish, Mode, Phase, ReplicaKey, Resources, RevisionId, Service, ServiceKey, ServiceSpec, Slot,
@@ -16,8 +16,8 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId};
 
-use crate::host::Host;
 use crate::scenario::RolloutWord;
+use crate::world::host::Host;
 
 /// The hash of its replicated state, tombstones left out.
 pub(crate) fn state_hash(node: &Node) -> u64 {
@@ -149,7 +149,7 @@ pub(crate) fn is_banned(node: &Node, replica: &ReplicaKey, on: NodeId) -> Option
     let spec = &force.service.spec;
     let candidate = node.view().candidates().into_iter().find(|candidate| candidate.node == on)?;
     let taint = candidate.orders.taint_against(&spec.placing.tolerance.taints, Some(TaintEffect::NoExecute));
-    let misfit = || place::misfit(&Waiting { replica, spec, refused_by: &[] }, &candidate);
+    let misfit = || placement::misfit(&Waiting { replica, spec, refused_by: &[] }, &candidate);
     let violated = || misfit().filter(|misfit| matches!(misfit, Misfit::Constraint(_)));
     taint.map(ToString::to_string).or_else(|| violated().map(|misfit| misfit.to_string()))
 }
@@ -229,7 +229,7 @@ pub(crate) fn open_slots(node: &Node, service: &ServiceKey) -> BTreeSet<Slot> {
             candidates.retain(|candidate| {
                 let replica = replica(Slot::Node(candidate.node));
                 let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &[] };
-                place::misfit(&waiting, candidate).is_none_or(|misfit| !misfit.is_lasting())
+                placement::misfit(&waiting, candidate).is_none_or(|misfit| !misfit.is_lasting())
             });
             candidates.iter().map(|candidate| Slot::Node(candidate.node)).filter(is_open).collect()
         }
@@ -282,10 +282,10 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::operator::service_key;
-    use crate::queue::SECOND;
+    use crate::operators::service_key;
     use crate::scenario::parse;
     use crate::world::World;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn the_ends_of_a_job_that_is_gone_remain_until_somebody_takes_them_away() -> Result<(), String> {

@@ -1,12 +1,12 @@
 //! P11, as far as there is trust in a world without keys: who was removed is out for good. Its agent has stopped what it ran and has
 //! ended, however often it is started, and nobody counts it among the members, whoever speaks of it.
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 
 use super::Broken;
-use crate::host::Host;
-use crate::inside;
+use crate::check::node_view;
 use crate::world::World;
+use crate::world::host::Host;
 
 /// No removed node takes part.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
@@ -16,7 +16,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             return broken(format!("host {} was removed, and its agent runs", removed.no));
         }
         let counts_it = |host: &&Host| {
-            let state = host.node.as_ref().and_then(|node| inside::member(node, removed.id));
+            let state = host.node.as_ref().and_then(|node| node_view::member(node, removed.id));
             state.is_some_and(|state| state != MemberState::Left)
         };
         if let Some(host) = world.judged().find(counts_it) {

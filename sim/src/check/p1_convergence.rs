@@ -1,17 +1,17 @@
 //! P1: nodes that can reach each other, once writes stop, hold byte-identical replicated state.
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 
 use super::Broken;
-use crate::host::Host;
-use crate::inside;
-use crate::net::HostNo;
+use crate::check::node_view;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
 
 /// All agents that run (in the core, if there is one) hold states of equal hash.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let mut hashes = world.judged().filter_map(|h| h.node.as_ref().map(|node| (h.no, inside::state_hash(node))));
+    let mut hashes = world.judged().filter_map(|h| h.node.as_ref().map(|node| (h.no, node_view::state_hash(node))));
     let Some((first, expected)) = hashes.next() else { return Ok(()) };
     hashes.find(|(_, hash)| *hash != expected).map_or(Ok(()), |(other, hash)| {
         let why = if world.net.is_parted(first, other) { "; a cut is still there: end it with `heal`" } else { "" };
@@ -54,7 +54,7 @@ fn admitted(world: &World) -> impl Iterator<Item = Admitted> {
 
 fn sees_who_is_there(world: &World, observer: &Host, mut hosts: impl Iterator<Item = Admitted>) -> bool {
     let Some(node) = observer.node.as_ref() else { return true };
-    let mut members = inside::members(node).peekable();
+    let mut members = node_view::members(node).peekable();
     // Both lists are in order of ids.
     hosts.all(|host| {
         let is_it = |(member, _): &(NodeId, MemberState)| *member == host.id;
@@ -81,8 +81,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn who_left_a_cut_where_it_is_reads_so() -> Result<(), String> {

@@ -1,14 +1,14 @@
 //! P2, the order of things: nothing of a node's own is in its state before it is on its disk, and nothing is started before
 //! its claim is.
 
-use dunlin_gossip::face::PersistOp;
+use dunlin_gossip::contract::PersistOp;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
-use crate::host::Host;
-use crate::net::HostNo;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
 
 /// False only if a node did not write this record: whatever its class, it names its author, whose id stands in the
 /// bytes as it is. Nearly all that a node keeps is of others, and hardly any of that has even the first two bytes of the

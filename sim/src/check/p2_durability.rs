@@ -12,11 +12,11 @@ use dunlin_gossip::model::{ServiceKey, StackManifest};
 use dunlin_gossip::wire::RecordId;
 
 use super::Broken;
-use crate::inside;
-use crate::net::HostNo;
-use crate::operator::stack;
-use crate::promise::Promise;
+use crate::check::node_view;
+use crate::operators::promise::Promise;
+use crate::operators::stack;
 use crate::world::World;
+use crate::world::net::HostNo;
 
 /// At the end.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
@@ -28,7 +28,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         for promise in world.operator.promises.iter().filter(kept) {
             let place = format!("acknowledged by host {} with stamp {}", promise.by, promise.hlc);
             for register in &promise.registers {
-                let siblings = inside::siblings(node, register);
+                let siblings = node_view::siblings(node, register);
                 let is_kept = promise.is_among(siblings) || siblings.is_empty() && is_collected(world, node, promise);
                 if !is_kept {
                     return broken(format!("host {} has lost {register:?}, {place}", host.no));
@@ -40,7 +40,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         }
         let services = world.operator.promises.iter().flat_map(|promise| &promise.services);
         for service in services {
-            let (forced, due) = (inside::service(node, service).map(|(hlc, _)| hlc), due(node, service));
+            let (forced, due) = (node_view::service(node, service).map(|(hlc, _)| hlc), due(node, service));
             if forced != due {
                 let detail =
                     format!("host {} has stamp {forced:?} of {service} in force, its registers say {due:?}", host.no);
@@ -62,17 +62,17 @@ fn is_collected(world: &World, node: &Node, promise: &Promise) -> bool {
 
 /// True if a value that nobody has superseded is not in force, though what is bears an earlier stamp, or is a removal.
 fn is_beaten(node: &Node, promise: &Promise, register: &RecordId) -> bool {
-    let siblings = inside::siblings(node, register);
+    let siblings = node_view::siblings(node, register);
     let stands = siblings.iter().any(|record| promise.wrote_it(record) && record.payload().is_some());
-    let winner = inside::value(node, register).map(|record| record.hlc().0);
+    let winner = node_view::value(node, register).map(|record| record.hlc().0);
     stands && winner.is_none_or(|hlc| hlc < promise.hlc)
 }
 
 /// The stamp of the service that should be in force: the value of its register, if the stack's newest deploy names it.
 fn due(node: &Node, service: &ServiceKey) -> Option<u64> {
-    let siblings = inside::siblings(node, &RecordId::stack(&stack()));
+    let siblings = node_view::siblings(node, &RecordId::stack(&stack()));
     let manifests = siblings.iter().filter_map(|record| record.read_as::<StackManifest>());
     let manifest = manifests.max_by_key(|manifest| manifest.deployed)?;
     manifest.services.contains_key(&service.service).then_some(())?;
-    inside::value(node, &RecordId::service(service)).map(|record| record.hlc().0)
+    node_view::value(node, &RecordId::service(service)).map(|record| record.hlc().0)
 }

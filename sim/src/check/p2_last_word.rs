@@ -5,10 +5,10 @@
 use dunlin_gossip::model::Mode;
 
 use super::Broken;
-use crate::host::Host;
-use crate::inside;
+use crate::check::node_view;
 use crate::scenario::{Action, Step};
 use crate::world::World;
+use crate::world::host::Host;
 
 /// At the end.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
@@ -21,10 +21,12 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     let differs = |host: &Host| {
         let node = host.node.as_ref()?;
         match &last.action {
-            Action::Remove { .. } => inside::any_service(node).map(|key| format!("{key} in force, which was removed")),
+            Action::Remove { .. } => {
+                node_view::any_service(node).map(|key| format!("{key} in force, which was removed"))
+            }
             Action::Scale { service, replicas, .. } => {
                 let wanted = Some(replicas.among(world.host_count()));
-                let of_service = inside::modes(node).find(|(key, _)| key.service.as_str() == service);
+                let of_service = node_view::modes(node).find(|(key, _)| key.service.as_str() == service);
                 let mode = of_service.and_then(|(_, mode): (_, Mode)| mode.count());
                 (mode != wanted).then(|| format!("{service} in force as {mode:?}, last scaled to {wanted:?}"))
             }

@@ -6,11 +6,11 @@
 use dunlin_gossip::wire::{Grasp, RecordId, WireVersion, codec, rehearsal};
 
 use super::Broken;
-use crate::host::Host;
-use crate::inside;
-use crate::net::HostNo;
-use crate::operator::stack;
+use crate::check::node_view;
+use crate::operators::stack;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
 
 /// The register that the next version writes beside the stack.
 pub(crate) fn register() -> RecordId {
@@ -35,7 +35,7 @@ pub(crate) fn foreign(world: &World, no: HostNo) -> u64 {
 /// True if a host's agent does not know all of what it holds in a register, so that it could not edit it without loss.
 pub(crate) fn would_drop(world: &World, no: HostNo, register: &RecordId) -> bool {
     let Some(host) = world.hosts.get(no as usize) else { return false };
-    let siblings = host.node.as_ref().map_or(&[][..], |node| inside::siblings(node, register));
+    let siblings = host.node.as_ref().map_or(&[][..], |node| node_view::siblings(node, register));
     siblings.iter().any(|record| host.wire.grasp(record) == Grasp::Part)
 }
 
@@ -60,7 +60,7 @@ pub(super) fn check(world: &mut World) -> Result<(), Broken> {
             );
             return broken(detail);
         }
-        let written = inside::value(node, &register);
+        let written = node_view::value(node, &register);
         let is_read = written.is_none_or(|record| record.payload().is_some_and(|p| rehearsal::read(p).is_some()));
         if *wire == WireVersion::NEXT && !is_read {
             return broken(format!("host {no} cannot read {register:?}, which its own version wrote"));

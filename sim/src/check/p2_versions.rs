@@ -9,12 +9,12 @@ use dunlin_gossip::model::{Service, ServiceKey};
 use dunlin_gossip::wire::RecordId;
 
 use super::Broken;
-use crate::inside;
-use crate::net::HostNo;
-use crate::promise::Promise;
+use crate::check::node_view;
+use crate::operators::promise::Promise;
 use crate::scenario::{Action, Step};
-use crate::workload::Behaviour;
 use crate::world::World;
+use crate::world::net::HostNo;
+use crate::world::workload::Behaviour;
 
 /// The versions of these services that a host holds and that are older than the file which operators deploy now.
 pub(crate) fn held(world: &World, host: HostNo, services: &[ServiceKey]) -> Vec<(ServiceKey, u64)> {
@@ -24,7 +24,7 @@ pub(crate) fn held(world: &World, host: HostNo, services: &[ServiceKey]) -> Vec<
 }
 
 fn version(node: &Node, key: &ServiceKey) -> Option<u64> {
-    let service: Service = inside::value(node, &RecordId::service(key))?.read_as()?;
+    let service: Service = node_view::value(node, &RecordId::service(key))?.read_as()?;
     Some(Behaviour::of(&service.spec.workload).version)
 }
 

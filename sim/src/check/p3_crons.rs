@@ -7,13 +7,13 @@
 use dunlin_gossip::model::{Cron, Mode, Overlap, ReplicaKey, Service, ServiceKey, Slot};
 
 use super::{Broken, p3_progress};
-use crate::clock::Clock;
-use crate::host::Host;
-use crate::inside;
-use crate::queue::{Nanos, SECOND};
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::node_view;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::clock::Clock;
+use crate::world::host::Host;
+use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Behaviour;
 
 /// So long after it was due a run is under way where there is room, whatever the ladder says, in seconds.
 const BOUND_S: u64 = 50;
@@ -91,7 +91,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         // Where starts fail now and then, the few hosts that are left may all have had one that did.
         let refuses = |host: &Host| {
             let now = host.clock.local(world.now);
-            host.node.as_ref().is_none_or(|node| inside::refuses(node, host.id, &replica, now))
+            host.node.as_ref().is_none_or(|node| node_view::refuses(node, host.id, &replica, now))
         };
         let is_excused = running.contains(&due)
             || is_done_or_going_on(world, &key, due, cron.job.completions)
@@ -111,7 +111,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 
 /// The last run that came due in the calm, and so long ago that it must have been begun.
 fn latest_due(world: &World, cron: &Cron) -> Option<u64> {
-    let dates = dunlin_core::cron::Dates::of(cron)?;
+    let dates = dunlin_core::jobs::cron::Dates::of(cron)?;
     let since = cron.job.since.wall().0 / 1_000;
     let calm = wall_s(world.scenario.quiet_from()) + BOUND_S;
     // By the clock that is furthest behind: one may have been set back with its host's disk.

@@ -4,9 +4,9 @@
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, Slot, Until};
 
 use super::p3_progress;
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::workload::Behaviour;
 
 /// True if a service may have to wait for others before anybody begins it as it is wanted.
 pub(super) fn waits(world: &World, key: &ServiceKey, service: &Service) -> bool {
@@ -58,8 +58,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     const SLOW: &str = "
 name: x

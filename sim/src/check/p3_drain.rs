@@ -5,40 +5,40 @@
 use dunlin_gossip::model::ReplicaKey;
 
 use super::{Broken, p3_progress, p5_rollouts, p6_at_most_one};
-use crate::host::Host;
-use crate::inside;
-use crate::net::HostNo;
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::node_view;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
+use crate::world::workload::Behaviour;
 
 /// True unless nothing new comes to a host, by the word of any node (P1 says that it is everyone's).
 pub(crate) fn takes_work(world: &World, host: &Host) -> bool {
     let node = world.judged().find_map(|host| host.node.as_ref());
-    node.is_none_or(|node| !inside::is_cordoned(node, host.id) && !inside::is_drained(node, host.id))
+    node.is_none_or(|node| !node_view::is_cordoned(node, host.id) && !node_view::is_drained(node, host.id))
 }
 
 /// True if a host is drained, by the word of any node.
 pub(super) fn is_drained(world: &World, no: HostNo) -> bool {
     let node = world.judged().find_map(|host| host.node.as_ref());
-    node.is_some_and(|node| inside::is_drained(node, world.hosts[no as usize].id))
+    node.is_some_and(|node| node_view::is_drained(node, world.hosts[no as usize].id))
 }
 
 /// Drained hosts are empty, as far as there is room elsewhere.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let Some(node) = world.judged().find_map(|host| host.node.as_ref()) else { return Ok(()) };
-    if !inside::has_drained(node) {
+    if !node_view::has_drained(node) {
         return Ok(());
     }
     let (wanted, held_up) = (p3_progress::wanted(world), p5_rollouts::held_up(world));
     for (replica, runs) in &world.truth.runs {
         let on_drained = |run: &&Run| {
             let host = &world.hosts[run.host as usize];
-            world.answers_for(run.host) && inside::is_drained(node, host.id)
+            world.answers_for(run.host) && node_view::is_drained(node, host.id)
         };
         let Some(run) = runs.iter().find(on_drained) else { continue };
         let host = &world.hosts[run.host as usize];
-        if inside::drained_until(node, host.id).is_some_and(|until| until <= host.clock.wall(world.now)) {
+        if node_view::drained_until(node, host.id).is_some_and(|until| until <= host.clock.wall(world.now)) {
             let events = world.truth.last_events(replica);
             let detail = format!("{replica} runs on host {} beyond the deadline of its drain; {events}", run.host);
             return Err(Broken { invariant: "p3-drain", detail });
@@ -67,7 +67,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         };
         if let Some(other) = world.judged().find(has_room) {
             let events = world.truth.last_events(replica);
-            let says = other.node.as_ref().map(|node| inside::opinion(node, replica)).unwrap_or_default();
+            let says = other.node.as_ref().map(|node| node_view::opinion(node, replica)).unwrap_or_default();
             let detail = format!(
                 "{replica} runs on host {}, which is drained, though host {} has room, which says: {says}; {events}",
                 run.host, other.no
@@ -85,11 +85,13 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: R
         world.truth.fallen.remove(replica);
     }
     let host = &world.hosts[no as usize];
-    let Some(node) = host.node.as_ref().filter(|node| ended.ready && inside::is_drained(node, host.id)) else { return };
+    let Some(node) = host.node.as_ref().filter(|node| ended.ready && node_view::is_drained(node, host.id)) else {
+        return;
+    };
     let wall = host.clock.wall(world.now);
-    let is_over = inside::drained_until(node, host.id).is_some_and(|until| until <= wall);
-    let is_job = inside::service(node, &replica.service).is_some_and(|(_, service)| service.mode.job().is_some());
-    let wants = inside::wants(node, replica) && !is_over && !is_job;
+    let is_over = node_view::drained_until(node, host.id).is_some_and(|until| until <= wall);
+    let is_job = node_view::service(node, &replica.service).is_some_and(|(_, service)| service.mode.job().is_some());
+    let wants = node_view::wants(node, replica) && !is_over && !is_job;
     let is_elsewhere = world.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready && run.host != no);
     // Of what one at most may run, none is ready elsewhere before.
     if wants && !is_elsewhere && !ended.is_lone {

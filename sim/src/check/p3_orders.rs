@@ -2,17 +2,18 @@
 //! which it is bound. That it runs elsewhere instead, where there is room, is for P3 to say.
 
 use super::Broken;
-use crate::host::Host;
-use crate::inside;
+use crate::check::node_view;
 use crate::world::World;
+use crate::world::host::Host;
 
 /// Nothing is where it must not be.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
     let Some(node) = world.judged().find_map(|host| host.node.as_ref()) else { return Ok(()) };
-    let is_marked = |host: &&Host| world.answers_for(host.no) && inside::is_marked(node, host.id);
+    let is_marked = |host: &&Host| world.answers_for(host.no) && node_view::is_marked(node, host.id);
     for host in world.judged().filter(is_marked) {
         let on_it = world.truth.runs.iter().filter(|(_, runs)| runs.iter().any(|run| run.host == host.no));
-        let mut banned = on_it.filter_map(|(replica, _)| Some((replica, inside::is_banned(node, replica, host.id)?)));
+        let mut banned =
+            on_it.filter_map(|(replica, _)| Some((replica, node_view::is_banned(node, replica, host.id)?)));
         if let Some((replica, why)) = banned.next() {
             let (no, events) = (host.no, world.truth.last_events(replica));
             let detail = format!("{replica} runs on host {no}, where it must not be: {why}; {events}");
@@ -29,8 +30,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     /// How it is while drivers do nothing, and at the end.
     fn after(order: &str) -> Result<[Result<(), String>; 2], String> {

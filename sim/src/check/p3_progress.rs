@@ -7,21 +7,21 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ReplicaKey, Resources, RestartCondition, Service, ServiceKey, ServiceName, Slot};
 
 use super::{Broken, p3_crons, p3_dependencies, p3_drain, p5_jobs, p5_rollouts, p6_at_most_one};
-use crate::host::Host;
-use crate::inside;
-use crate::net::HostNo;
-use crate::operator::stack;
+use crate::check::node_view;
+use crate::check::truth::{Run, Wanted};
+use crate::operators::stack;
 use crate::scenario::ServiceLine;
-use crate::truth::{Run, Wanted};
-use crate::workload::Behaviour;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
+use crate::world::workload::Behaviour;
 
 /// What the flock has agreed to run (P1 says that any node's word is everyone's).
 pub(crate) fn wanted(world: &World) -> Vec<(ServiceKey, Arc<Service>)> {
     let Some(node) = world.judged().find_map(|host| host.node.as_ref()) else { return Vec::new() };
     let names = world.scenario.services.iter().filter_map(|line| ServiceName::new(&line.name).ok());
     let keys = names.map(|service| ServiceKey { stack: stack(), service });
-    keys.filter_map(|key| inside::service(node, &key).map(|(_, service)| (key, service))).collect()
+    keys.filter_map(|key| node_view::service(node, &key).map(|(_, service)| (key, service))).collect()
 }
 
 /// The same at the end of a run. Where no agent is left, nobody has taken back what the last one wanted.
@@ -87,7 +87,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             if let Some(host) = with_room(world, &behaviour.reserve, priority, Some((&replica, &specification))) {
                 let events = world.truth.last_events(&replica);
                 let (version, no) = (behaviour.version, host.no);
-                let says = host.node.as_ref().map(|node| inside::opinion(node, &replica)).unwrap_or_default();
+                let says = host.node.as_ref().map(|node| node_view::opinion(node, &replica)).unwrap_or_default();
                 let detail = format!(
                     "{replica} does not run at version {version} though host {no} has room, which says: {says}; {events}"
                 );
@@ -116,10 +116,10 @@ fn everywhere(world: &World, service: &ServiceKey, specification: &Service) -> R
             || may_stay_ended(world, &replica, specification);
         let takes_it = || takes(world, host, suitable(world, &replica, specification).as_ref());
         // Where starts fail now and then, one that did is tried again later.
-        let refuses = |node| inside::refuses(node, host.id, &replica, host.clock.local(world.now));
+        let refuses = |node| node_view::refuses(node, host.id, &replica, host.clock.local(world.now));
         let rests = || behaviour.fail_one_in > 0 && host.node.as_deref().is_some_and(refuses);
         if !is_there && room(world, host).holds(&behaviour.reserve) && takes_it() && !rests() {
-            let says = host.node.as_ref().map(|node| inside::opinion(node, &replica)).unwrap_or_default();
+            let says = host.node.as_ref().map(|node| node_view::opinion(node, &replica)).unwrap_or_default();
             let events = world.truth.last_events(&replica);
             let what = if is_job { "is neither done nor under way" } else { "does not run" };
             let detail = format!("{replica} {what} on host {}, which says: {says}; {events}", host.no);
@@ -175,7 +175,7 @@ pub(super) fn suitable(world: &World, replica: &ReplicaKey, service: &Service) -
         return None;
     }
     let node = world.judged().find_map(|host| host.node.as_ref())?;
-    Some(inside::suits(node, replica, &service.spec))
+    Some(node_view::suits(node, replica, &service.spec))
 }
 
 /// What nothing on a host holds. A version that never runs holds what its claims reserve, between its runs as well.
@@ -183,7 +183,7 @@ pub(super) fn room(world: &World, host: &Host) -> Resources {
     let used = world.truth.used(host.no);
     let holds_more = world.scenario.services.iter().any(|line| line.behaviour.bad_version > 0);
     let claimed =
-        host.node.as_ref().filter(|_| holds_more).map(|node| inside::stated(node, host.id)).unwrap_or_default();
+        host.node.as_ref().filter(|_| holds_more).map(|node| node_view::stated(node, host.id)).unwrap_or_default();
     let used = Resources {
         cpu_milli: used.cpu_milli.max(claimed.cpu_milli),
         memory_bytes: used.memory_bytes.max(claimed.memory_bytes),
@@ -243,9 +243,9 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::operator;
-    use crate::queue::{MS, SECOND};
+    use crate::operators;
     use crate::scenario::parse;
+    use crate::world::queue::{MS, SECOND};
 
     /// What fails is started again at once, and once more after five seconds.
     const ONCE_EACH: &str = r#"{"mode": {"GlobalJob": {"completions": 1, "parallelism": 0, "backoff_limit": 2, "timeout": null}}, "restart": {"condition": "OnFailure"}}"#;
@@ -317,7 +317,7 @@ mod tests {
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(399 * SECOND);
         let is_full = |host: &Host| {
-            let reserved = host.node.as_ref().map(|node| inside::reserved(node, host.id)).unwrap_or_default();
+            let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
             reserved.cpu_milli == host.capacity.cpu_milli && room(&world, host).cpu_milli > 0
         };
         assert!(world.hosts.iter().all(is_full));
@@ -356,9 +356,9 @@ mod tests {
             );
             let mut world = World::new(Arc::new(parse("x", &text)?), Seed(1));
             world.advance(5 * SECOND);
-            let service = world.scenario.services.first().map(|line| operator::service(line, 1, 1));
+            let service = world.scenario.services.first().map(|line| operators::service(line, 1, 1));
             let service = service.ok_or("there is one")?;
-            let replica = ReplicaKey { service: operator::service_key("web").ok_or("a name")?, slot: Slot::Number(1) };
+            let replica = ReplicaKey { service: operators::service_key("web").ok_or("a name")?, slot: Slot::Number(1) };
             let found = with_room(&world, &service.spec.reservation, 0, Some((&replica, &service)));
             assert_eq!(found.is_some(), has_room, "{tolerated}");
         }

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_core::place::Room;
+use dunlin_core::placement::Room;
 use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE};
 
 use super::Broken;
-use crate::inside;
-use crate::net::HostNo;
-use crate::workload::Process;
+use crate::check::node_view;
 use crate::world::World;
+use crate::world::net::HostNo;
+use crate::world::workload::Process;
 
 /// At each start of a process.
 pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
@@ -34,7 +34,7 @@ pub(super) fn check_learnt(world: &World) -> Result<(), Broken> {
         return Ok(());
     }
     for host in world.judged() {
-        let reserved = host.node.as_ref().map(|node| inside::reserved(node, host.id)).unwrap_or_default();
+        let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
         if !host.capacity.holds(&reserved) {
             let detail = format!("host {} has {:?}, and its claims reserve {reserved:?}", host.no, host.capacity);
             return Err(Broken { invariant: "p4-overcommit", detail });
@@ -80,7 +80,7 @@ fn crowded(world: &World, no: HostNo, replica: &ReplicaKey) -> Option<String> {
     let mine = running(world, no).find(|process| process.replica == *replica)?;
     let most = specification(world, mine)?.placing.max_per_node?;
     let all = running(world, no).map(|process| &process.replica).filter(|other| other.service == replica.service);
-    let kept: BTreeSet<&ReplicaKey> = all.filter(|other| inside::owns(node, other, host.id)).collect();
+    let kept: BTreeSet<&ReplicaKey> = all.filter(|other| node_view::owns(node, other, host.id)).collect();
     let text = || format!("room to {} replicas of {}, and {most} may be on one node", kept.len(), replica.service);
     (kept.len() > most as usize).then(text)
 }
@@ -102,8 +102,8 @@ mod tests {
 
     use super::super::Violation;
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     /// Half of a device and thirty processes each.
     const SHARED: &str = r#"
@@ -126,7 +126,7 @@ end: 60s
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.run();
         let host = &world.hosts[0];
-        let reserved = host.node.as_ref().map(|node| inside::reserved(node, host.id)).unwrap_or_default();
+        let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
         assert_eq!(reserved.cpu_milli, 1_000, "a quarter more than each uses");
         assert_eq!((world.checks.violations.as_slice(), check_learnt(&world).is_ok()), (&[][..], true));
         world.hosts[0].capacity.cpu_milli = 999;

@@ -13,10 +13,10 @@ use dunlin_core::Node;
 use dunlin_gossip::model::{Mode, ReplicaKey, Service, ServiceKey, Slot};
 
 use super::{Broken, p3_crons, p3_progress};
-use crate::inside;
-use crate::queue::{Nanos, SECOND};
-use crate::workload::Behaviour;
+use crate::check::node_view;
 use crate::world::World;
+use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Behaviour;
 
 /// An end is known by then, where nothing keeps hosts apart.
 pub(crate) const SPREADS: Nanos = 2 * SECOND;
@@ -57,7 +57,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let has_room = || p3_progress::with_room(world, &behaviour.reserve, i32::MIN, None).is_some();
         // Whether a host's own slot had to end is for P3 to say.
         let is_bounded = service.mode.count().is_some_and(|count| count > 0) && job.backoff_limit < u32::MAX;
-        let what = if inside::has_failed(node, &key) {
+        let what = if node_view::has_failed(node, &key) {
             // Told to end for its time's sake, it may come to its own end before it obeys, as if all were well.
             let takes = Duration::from_millis(behaviour.finish_ms);
             let has_reason = world.truth.failed.contains(&(key.clone(), behaviour.version))
@@ -77,13 +77,13 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
 /// wherever it has not ended itself.
 pub(super) fn is_done(world: &World, replica: &ReplicaKey, service: &Service) -> bool {
     let version = Behaviour::of(&service.spec.workload).version;
-    let has_failed = |node: &Node| !service.mode.is_global() && inside::has_failed(node, &replica.service);
+    let has_failed = |node: &Node| !service.mode.is_global() && node_view::has_failed(node, &replica.service);
     service.mode.job().is_some()
         && (world.truth.finish(replica, version).is_some()
             || world
                 .judged()
                 .filter_map(|host| host.node.as_deref())
-                .any(|node| inside::is_finished(node, replica) || has_failed(node)))
+                .any(|node| node_view::is_finished(node, replica) || has_failed(node)))
 }
 
 /// True while slots of a job run that goes so many at a time: others wait for them.
@@ -97,7 +97,7 @@ pub(super) fn is_under_way(world: &World, key: &ServiceKey, service: &Service) -
 /// True for a slot of a job of which everybody who is judged knows that it is finished.
 pub(super) fn is_over(world: &World, replica: &ReplicaKey) -> bool {
     let mut nodes = world.judged().filter_map(|host| host.node.as_ref()).peekable();
-    nodes.peek().is_some() && nodes.all(|node| inside::is_finished(node, replica))
+    nodes.peek().is_some() && nodes.all(|node| node_view::is_finished(node, replica))
 }
 
 #[cfg(test)]

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, Slot};
 
 use super::{Broken, p3_crons, p3_drain, p3_progress, p5_jobs, p5_rollouts, p7_share};
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::workload::Behaviour;
 
 /// No surplus runs.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
@@ -71,8 +71,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn all_hosts_that_run_a_replica_are_named() -> Result<(), String> {

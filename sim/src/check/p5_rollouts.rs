@@ -12,9 +12,9 @@ use dunlin_core::query::{self, RolloutRow};
 use dunlin_gossip::model::{FailureAction, Mode, Promotion, ReplicaKey, Service, ServiceKey, Slot, UpdateOrder};
 
 use super::{Broken, p3_dependencies, p3_progress, p6_at_most_one};
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::workload::Behaviour;
 
 /// States in which nothing more happens of itself.
 const HELD_UP: [&str; 3] = ["paused", "failed", "canary"];

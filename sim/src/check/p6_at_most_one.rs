@@ -4,13 +4,13 @@
 //! Excepted is what runs on a host that was suspended, whose clock stood still: by that clock until the lease that it had before is over,
 //! but no longer than until a voter tells its agent that another node has it; and then until it is killed.
 
-use dunlin_core::majority::terms::{HELD, KILL};
+use dunlin_core::lease::terms::{HELD, KILL};
 use dunlin_gossip::model::{AllocId, ReplicaKey, VoterList};
 
-use crate::host::Host;
-use crate::inside;
-use crate::queue::Nanos;
+use crate::check::node_view;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::queue::Nanos;
 
 /// At each start of a process.
 pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
@@ -35,7 +35,7 @@ pub(crate) fn check_end(world: &mut World, replica: &ReplicaKey) {
 pub(crate) fn listen(host: &mut Host, now: Nanos) {
     let (Some(node), now) = (host.node.as_ref(), host.clock.local(now)) else { return };
     for process in host.processes.all.values_mut().filter(|process| process.told.is_none()) {
-        process.told = inside::has_lost(node, &process.replica).then_some(now);
+        process.told = node_view::has_lost(node, &process.replica).then_some(now);
     }
 }
 
@@ -54,7 +54,7 @@ fn is_excepted(host: &Host, alloc: AllocId, now: Nanos) -> bool {
 /// need run.
 pub(super) fn has_voters(world: &World) -> bool {
     let nodes = world.judged().filter_map(|host| host.node.as_ref());
-    let Some(list) = nodes.map(|node| inside::voters(node)).max_by_key(|list| list.version) else { return false };
+    let Some(list) = nodes.map(|node| node_view::voters(node)).max_by_key(|list| list.version) else { return false };
     let is_there = |host: &&Host| host.is_up() && list.voters.contains(&host.id);
     world.judged().filter(is_there).count() >= VoterList::majority(list.voters.len())
 }
@@ -73,7 +73,7 @@ mod tests {
         let text = "name: x\nabout: y\nhosts: 5\nstart: joined\nservices: [{name: db, replicas: 5, partition: majority}]\n\
                     timeline: [{at: 11s, deploy: }, {at: 150s, suspend: {hosts: 1, time: 40s}}]\nsettle: 60s\nend: 300s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
-        world.advance(189 * crate::queue::SECOND);
+        world.advance(189 * crate::world::queue::SECOND);
         let twice = world.truth.runs.iter().find(|(_, runs)| runs.len() > 1).map(|(replica, _)| replica.clone());
         let twice = twice.ok_or("nobody has taken over what it ran")?;
         assert_eq!(world.checks.violations, []);
@@ -92,9 +92,14 @@ mod tests {
     #[test]
     fn voters_grow_to_seven_and_two_that_are_drained_at_once_are_replaced() -> Result<(), String> {
         let mut world = World::new(Arc::new(parse("grows", GROWS)?), Seed(3));
-        world.advance(140 * crate::queue::SECOND);
+        world.advance(140 * crate::world::queue::SECOND);
         let lists = |world: &World| -> Vec<VoterList> {
-            world.hosts.iter().filter_map(|host| host.node.as_ref()).map(|node| inside::voters(node).clone()).collect()
+            world
+                .hosts
+                .iter()
+                .filter_map(|host| host.node.as_ref())
+                .map(|node| node_view::voters(node).clone())
+                .collect()
         };
         let before = lists(&world);
         assert!(before.iter().all(|list| *list == before[0] && list.voters.len() == 7), "{before:?}");

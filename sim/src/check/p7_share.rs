@@ -7,13 +7,13 @@
 use dunlin_gossip::model::{ReplicaKey, Resources};
 
 use super::p3_drain;
-use crate::host::Host;
-use crate::inside;
-use crate::net::HostNo;
-use crate::queue::{Nanos, SECOND};
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::node_view;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Behaviour;
 
 /// What a host takes runs twice for no longer than this.
 const MOVES: Nanos = 90 * SECOND;
@@ -75,9 +75,9 @@ pub(crate) fn note_start(world: &mut World, replica: &ReplicaKey, run: &Run) -> 
 /// A process ended, as its agent wanted: was it ready elsewhere?
 pub(crate) fn note_end(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: Run) {
     let Some(node) = world.hosts[no as usize].node.as_ref().filter(|_| ended.ready && !ended.is_lone) else { return };
-    let Some((_, service)) = inside::service(node, &replica.service) else { return };
+    let Some((_, service)) = node_view::service(node, &replica.service) else { return };
     let behaviour = Behaviour::of(&service.spec.workload);
-    let wants = inside::wants(node, replica) && service.mode.job().is_none() && behaviour.version == ended.version;
+    let wants = node_view::wants(node, replica) && service.mode.job().is_none() && behaviour.version == ended.version;
     let is_elsewhere = world.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready && run.host != no);
     if wants && !is_elsewhere {
         world.truth.figures.gaps += 1;

@@ -8,8 +8,8 @@ use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Answer, Data, Fqdn, Wanted, Zone};
 
-use crate::net::HostNo;
 use crate::world::World;
+use crate::world::net::HostNo;
 
 /// The zone that every host serves.
 const DOMAIN: &str = "dunlin.internal";

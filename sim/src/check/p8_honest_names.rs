@@ -10,18 +10,18 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 
 use super::{Broken, p8_answers};
-use crate::answers::{self, Place};
-use crate::host::Host;
-use crate::inside;
-use crate::net::HostNo;
-use crate::truth::Run;
-use crate::workload::Behaviour;
+use crate::check::answers::{self, Place};
+use crate::check::node_view;
+use crate::check::truth::Run;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
+use crate::world::workload::Behaviour;
 
 /// Places beyond the changed ones that a change has judged.
 const NEIGHBOURS: usize = 8;
@@ -34,7 +34,7 @@ pub(crate) fn check(world: &mut World, no: HostNo, service: &ServiceKey) {
 /// All its answers about these services.
 fn check_some(world: &mut World, no: HostNo, services: &[ServiceKey]) {
     let node = world.hosts[no as usize].node.as_deref().filter(|_| world.faults.is_judged(no));
-    let Some(gone) = node.map(inside::gone) else { return };
+    let Some(gone) = node.map(node_view::gone) else { return };
     for service in services {
         let doubtful = doubtful(world, no, service, &gone);
         judge(world, no, service, &doubtful);
@@ -46,7 +46,7 @@ fn doubtful(world: &World, no: HostNo, service: &ServiceKey, gone: &BTreeSet<Nod
     let Some(node) = world.hosts[no as usize].node.as_ref() else { return Vec::new() };
     let (mut held, mut doubtful) = (world.answers.by(no, service, ..).peekable(), Vec::new());
     // The node goes through its claims in a loop of its own, which is quicker than to ask it for one after the other.
-    inside::ready(node, service).for_each(|ready| {
+    node_view::ready(node, service).for_each(|ready| {
         let is_held = answers::go_to(&mut held, &ready, |place| doubtful.push(place));
         if is_held && gone.contains(&ready.1) {
             doubtful.push(ready);
@@ -90,12 +90,12 @@ fn is_due(world: &World, replica: &ReplicaKey, run: &Run) -> bool {
     let host = &world.hosts[run.host as usize];
     let Some(node) = host.node.as_ref().filter(|_| world.faults.is_judged(run.host)) else { return false };
     let is_in_force = || {
-        let force = inside::service(node, &replica.service);
+        let force = node_view::service(node, &replica.service);
         force.is_some_and(|(_, service)| Behaviour::of(&service.spec.workload).version == run.version)
     };
     let is_probed = run.boot == host.boot || is_in_force();
-    let holds_ready = |known| inside::is_ready_on(known, &replica.service, replica.slot);
-    if is_probed { run.ready } else { inside::known(node, host.id).is_some_and(holds_ready) }
+    let holds_ready = |known| node_view::is_ready_on(known, &replica.service, replica.slot);
+    if is_probed { run.ready } else { node_view::known(node, host.id).is_some_and(holds_ready) }
 }
 
 fn difference(world: &World, host: &Host) -> String {
@@ -134,10 +134,10 @@ fn named(world: &World, node: NodeId) -> String {
 fn judge(world: &mut World, no: HostNo, service: &ServiceKey, places: &[Place]) {
     let host = &world.hosts[no as usize];
     let Some(node) = host.node.as_ref().filter(|_| !places.is_empty()) else { return };
-    let is_alive = |on: NodeId| on == host.id || inside::member(node, on) == Some(MemberState::Alive);
+    let is_alive = |on: NodeId| on == host.id || node_view::member(node, on) == Some(MemberState::Alive);
     let beside_alive = || world.answers.by(no, service, ..).any(|(_, on)| is_alive(*on));
     // What is held of each node lies elsewhere in memory: with nothing between them, these looks wait for it together.
-    let known: Vec<_> = places.iter().map(|(_, on)| inside::known(node, *on)).collect();
+    let known: Vec<_> = places.iter().map(|(_, on)| node_view::known(node, *on)).collect();
     let lie = places.iter().zip(known).find_map(|((slot, on), known)| {
         let state = known.and_then(|known| known.state);
         if *on != host.id && matches!(state, Some(MemberState::Down | MemberState::Left)) {
@@ -146,7 +146,7 @@ fn judge(world: &mut World, no: HostNo, service: &ServiceKey, places: &[Place]) 
         if state == Some(MemberState::Suspect) && beside_alive() {
             return Some((*slot, *on, "whose node it suspects, beside others"));
         }
-        let is_ready = known.is_some_and(|known| inside::is_ready_on(known, service, *slot));
+        let is_ready = known.is_some_and(|known| node_view::is_ready_on(known, service, *slot));
         (!is_ready).then_some((*slot, *on, "which it knows not to be ready"))
     });
     if let Some((slot, on, why)) = lie {
@@ -164,10 +164,10 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::answers::Told;
-    use crate::operator::service_key;
-    use crate::queue::SECOND;
+    use crate::check::answers::Told;
+    use crate::operators::service_key;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn what_is_not_ready_or_on_who_is_gone_is_doubted_wherever_it_stands() -> Result<(), String> {

@@ -5,11 +5,11 @@ use std::fmt::Display;
 
 use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, Resources, ServiceKey, Slot};
 
-use crate::host_set::HostSet;
-use crate::measure::{Samples, seconds};
-use crate::net::HostNo;
-use crate::queue::Nanos;
-use crate::recording::Stays;
+use crate::trace::measure::{Samples, seconds};
+use crate::trace::recording::Stays;
+use crate::world::host_set::HostSet;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 /// How many events about a replica a violation can show.
 const HISTORY: usize = 12;

@@ -2,9 +2,9 @@
 
 use dunlin_gossip::rng::Rng;
 
-use crate::net::HostNo;
 use crate::scenario::{Order, Target};
 use crate::world::World;
+use crate::world::net::HostNo;
 
 impl World {
     /// Those of `from` that a target means; the first so many of them if it is a number.

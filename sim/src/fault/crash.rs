@@ -8,14 +8,14 @@ use dunlin_gossip::model::{AllocId, ReplicaKey, Slot};
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::event::Event;
-use crate::failover::Loss;
-use crate::invariant::p5_jobs;
-use crate::net::HostNo;
-use crate::queue::{MS, Nanos};
+use crate::check::p5_jobs;
 use crate::scenario::{Action, Crash, Cut, DiskFate, Target};
-use crate::workload::{Process, ProcessStep};
+use crate::trace::failover::Loss;
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::net::HostNo;
+use crate::world::queue::{MS, Nanos};
+use crate::world::workload::{Process, ProcessStep};
 
 /// How far a clock is behind after `restart: old-disk-and-clock`. More than the time since the disk was saved, so that the
 /// next boot's generation is one that the flock has seen already.
@@ -178,7 +178,7 @@ impl World {
         let core = self.acquainted(core.into_iter().collect());
         let rest: Vec<HostNo> = self.hosts.iter().map(|host| host.no).filter(|no| !core.contains(no)).collect();
         self.net.heal();
-        self.net.conditions = crate::net::Conditions::default();
+        self.net.conditions = crate::world::net::Conditions::default();
         self.net.cut(Cut::Apart, &rest);
         self.strikes(&rest, Loss::Cut);
         self.cuts_changed();

@@ -11,19 +11,19 @@ mod spoil;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dunlin_core::face::{Exit, Input};
+use dunlin_core::contract::{Exit, Input};
 use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::event::Event;
-use crate::host::Host;
-use crate::measure::seconds;
-use crate::net::HostNo;
-use crate::queue::Nanos;
 use crate::scenario::{Action, Crash, Cut, DiskFate, ServiceLine, Spoil, Start, Step, Target};
-use crate::workload::ProcessStep;
+use crate::trace::measure::seconds;
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
+use crate::world::workload::ProcessStep;
 
 /// What faults have done so far.
 #[derive(Debug, Default)]
@@ -155,7 +155,7 @@ impl World {
                 let until = self.now + time;
                 named(at)
                     .into_iter()
-                    .for_each(|host| self.write_again(host, crate::operator::Loop { until, every, kib }));
+                    .for_each(|host| self.write_again(host, crate::operators::Loop { until, every, kib }));
             }
             Action::Crash { what: Crash::Processes, hosts } => {
                 self.strike_processes(&hosts, word, ProcessStep::End(Exit::Signal(9)), rng);
@@ -308,8 +308,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::{MS, SECOND};
     use crate::scenario::parse;
+    use crate::world::queue::{MS, SECOND};
 
     /// Forty hosts that all start within a millisecond, until so many are up.
     fn crowd(up: usize) -> Result<World, String> {

@@ -2,12 +2,12 @@
 
 use dunlin_gossip::rng::Rng;
 
-use crate::event::Event;
-use crate::failover::Loss;
-use crate::net::{HostNo, IDLE_TIMEOUT};
-use crate::queue::{MS, Nanos};
 use crate::scenario::{Action, Cut, Target};
+use crate::trace::failover::Loss;
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::net::{HostNo, IDLE_TIMEOUT};
+use crate::world::queue::{MS, Nanos};
 
 impl World {
     pub(super) fn cut(&mut self, how: Cut, hosts: Vec<HostNo>, rng: &mut Rng) {
@@ -92,12 +92,12 @@ const fn heal(hosts: Vec<HostNo>) -> Action {
 mod tests {
     use std::sync::Arc;
 
-    use dunlin_gossip::face::Frame;
+    use dunlin_gossip::contract::Frame;
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn what_was_under_way_at_a_heal_does_not_overtake_what_waited_behind_the_cut() -> Result<(), String> {

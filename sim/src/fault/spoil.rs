@@ -1,11 +1,11 @@
 //! Single hosts get worse: their disks, clocks, processors and drivers.
 
-use crate::door::TURN;
-use crate::failover::Loss;
-use crate::net::HostNo;
-use crate::queue::{MS, Nanos};
 use crate::scenario::Spoil;
+use crate::trace::failover::Loss;
 use crate::world::World;
+use crate::world::join_queue::TURN;
+use crate::world::net::HostNo;
+use crate::world::queue::{MS, Nanos};
 
 impl World {
     pub(super) fn spoil(&mut self, word: &'static str, how: Spoil, no: HostNo) {
@@ -52,7 +52,7 @@ impl World {
                 if let Some(due) = due {
                     let at: Nanos = host.clock.world(due).max(now + MS / 1_000);
                     host.armed = Some(at);
-                    self.queue.push(at, crate::event::Event::Deadline { host: no });
+                    self.queue.push(at, crate::world::event::Event::Deadline { host: no });
                 }
                 self.faults.bite(word);
             }

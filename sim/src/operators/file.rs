@@ -8,9 +8,9 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
-use crate::queue::Nanos;
 use crate::scenario::ServiceLine;
-use crate::workload::Behaviour;
+use crate::world::queue::Nanos;
+use crate::world::workload::Behaviour;
 
 /// The stack that scenarios deploy.
 pub(crate) fn stack() -> StackName {

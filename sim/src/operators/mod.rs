@@ -1,10 +1,12 @@
 //! The operators: people and programs that write at nodes of their choice, and remember what they were promised.
 
 mod file;
+pub(crate) mod promise;
+pub(crate) mod temporary_services;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::face::{Ack, Input, OrderEdit, ProblemKind, Reply, Request, RequestId};
+use dunlin_core::contract::{Ack, Input, OrderEdit, ProblemKind, Reply, Request, RequestId};
 use dunlin_gossip::canary::COMPILED_IN;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -15,16 +17,16 @@ use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 
 pub(crate) use self::file::{file, policies, service, service_key, stack};
-use crate::door::Door;
-use crate::event::Event;
-use crate::host::Host;
-use crate::inside::{rollout_order, taints};
-use crate::invariant::{p2_unknown_kinds, p2_versions};
-use crate::net::HostNo;
-use crate::promise::{About, Promise};
-use crate::queue::{Nanos, SECOND};
+use crate::check::node_view::{rollout_order, taints};
+use crate::check::{p2_unknown_kinds, p2_versions};
+use crate::operators::promise::{About, Promise};
 use crate::scenario::{Count, Files, Order, RolloutWord, ServiceLine, Swallowed, WaveLine};
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::host::Host;
+use crate::world::join_queue::Door;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
 
 /// An operator gives a node so long to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -426,8 +428,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
+    use crate::check::truth::Run;
     use crate::scenario::parse;
-    use crate::truth::Run;
 
     /// How many replicas run on the first host that could elsewhere, and how many have to move by what happens after ten seconds.
     fn moves(timeline: &str) -> Result<(usize, u64), String> {

@@ -7,13 +7,13 @@ use dunlin_gossip::id::{Actor, NodeId};
 use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion, codec};
 
-use crate::host::Host;
-use crate::inside;
-use crate::invariant::p2_unknown_kinds;
-use crate::net::HostNo;
-use crate::operator::stack;
-use crate::queue::{Nanos, SECOND};
+use crate::check::node_view;
+use crate::check::p2_unknown_kinds;
+use crate::operators::stack;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
 
 /// A disk that was replaced so recently may have held what its node confirmed before.
 const ANSWER_ON_ITS_WAY: Nanos = 10 * SECOND;
@@ -95,8 +95,9 @@ impl World {
     pub(crate) fn acknowledged(&mut self, by: HostNo, hlc: u64, about: About, durable_on: &[NodeId]) {
         let Some(node) = self.hosts[by as usize].node.as_ref() else { return };
         let is_of_next = node.gossip().declared_by(self.hosts[by as usize].id) >= WireVersion::NEXT;
-        let mut promise = Promise::new(by, inside::author(node), hlc, about);
-        let is_staged = inside::siblings(node, &RecordId::wave(&stack())).iter().any(|record| promise.wrote_it(record));
+        let mut promise = Promise::new(by, node_view::author(node), hlc, about);
+        let is_staged =
+            node_view::siblings(node, &RecordId::wave(&stack())).iter().any(|record| promise.wrote_it(record));
         if is_staged {
             let staged = promise.services.iter().map(RecordId::staged);
             promise.registers = core::iter::once(RecordId::wave(&stack())).chain(staged).collect();

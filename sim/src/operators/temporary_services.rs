@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use crate::event::Event;
-use crate::host::Host;
-use crate::inside;
-use crate::operator::{ASKED_AGAIN, service_key};
-use crate::queue::SECOND;
+use crate::check::node_view;
+use crate::operators::{ASKED_AGAIN, service_key};
 use crate::scenario::Count;
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::host::Host;
+use crate::world::queue::SECOND;
 
 /// A write that does not come true is made so often, each time at another node; after that the scenario is not what it says.
 const TRIES: u32 = 3;
@@ -38,7 +38,7 @@ impl World {
         let is_open = |host: &&Host| host.answers(*now) && !host.is_removed && net.is_connected(host.no);
         let open = hosts.iter().filter(is_open).take(tries as usize + 1);
         let asked = open.last().and_then(|host| Some((host.no, host.node.as_ref()?)));
-        let known = asked.and_then(|(no, node)| Some((no, inside::service(node, &key)?.1.mode.count()?)));
+        let known = asked.and_then(|(no, node)| Some((no, node_view::service(node, &key)?.1.mode.count()?)));
         match known {
             // Once it is there it is for others to say how many there are.
             Some((_, replicas)) if replicas == wanted || (tries > 0 && replicas.min(wanted) > 0) => {}

@@ -4,9 +4,9 @@
 use super::marks::shortened;
 use super::markup::{Markup, px};
 use super::paper::{Axis, LEFT, RIGHT, TOP, width};
-use crate::measure::seconds;
-use crate::queue::Nanos;
-use crate::recording::{Recording, Stay};
+use crate::trace::measure::seconds;
+use crate::trace::recording::{Recording, Stay};
+use crate::world::queue::Nanos;
 
 /// Height of a replica's row.
 const ROW: f64 = 13.0;

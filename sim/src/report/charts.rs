@@ -2,7 +2,7 @@
 
 use super::chart::{Chart, Line};
 use super::scale::byte_unit;
-use crate::recording::Series;
+use crate::trace::recording::Series;
 
 /// All of them, from the workloads down to the wire.
 pub(super) fn of(series: &Series) -> Vec<Chart<'static>> {

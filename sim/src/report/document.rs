@@ -7,12 +7,12 @@ use serde::Serialize;
 use super::Material;
 use super::json::Outcome;
 use super::marks::Mark;
-use crate::chronicle::{Accusation, Message, Note, Past};
-use crate::failover::Failover;
-use crate::host_names::HostNames;
-use crate::measure::{Quantiles, seconds};
-use crate::queue::Nanos;
-use crate::recording::{Heat, Recording, Series, Stay};
+use crate::trace::chronicle::{Accusation, Message, Note, Past};
+use crate::trace::failover::Failover;
+use crate::trace::measure::{Quantiles, seconds};
+use crate::trace::recording::{Heat, Recording, Series, Stay};
+use crate::world::host_names::HostNames;
+use crate::world::queue::Nanos;
 
 #[derive(Serialize)]
 struct Document<'a> {

@@ -9,11 +9,11 @@ use super::paper::width;
 use super::scale::{Scale, count, grouped, label, round_step, time};
 use super::tables::{begin_as, end, row};
 use super::{Material, Shown};
-use crate::chronicle::Note;
-use crate::failover::{Failover, Failovers};
-use crate::host_names::HostNames;
-use crate::measure::seconds;
-use crate::queue::Nanos;
+use crate::trace::chronicle::Note;
+use crate::trace::failover::{Failover, Failovers};
+use crate::trace::measure::seconds;
+use crate::world::host_names::HostNames;
+use crate::world::queue::Nanos;
 
 /// So many are drawn.
 const MAX_BARS: usize = 16;

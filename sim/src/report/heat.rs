@@ -3,7 +3,7 @@
 use super::marks::shortened;
 use super::markup::{Markup, px};
 use super::paper::{Axis, LEFT, RIGHT, TOP, width};
-use crate::recording::{Heat, Recording};
+use crate::trace::recording::{Heat, Recording};
 
 /// Height of all rows together, and of one at most.
 const HEIGHT: f64 = 400.0;

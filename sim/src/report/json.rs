@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use dunlin_core::Counts;
 use serde::Serialize;
 
-use crate::invariant::{Violation, p3_progress};
-use crate::measure::{Quantiles, Sample, Samples, Spread};
-use crate::truth::Figures;
+use crate::check::truth::Figures;
+use crate::check::{Violation, p3_progress};
+use crate::trace::measure::{Quantiles, Sample, Samples, Spread};
 use crate::world::World;
 
 /// The outcome of one run.
@@ -118,7 +118,7 @@ impl Outcome {
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     pub(crate) fn of(world: World, wall_s: f64) -> Self {
         let hosts = u32::try_from(world.hosts.len()).unwrap_or(u32::MAX);
-        let simulated_s = crate::measure::seconds(world.now);
+        let simulated_s = crate::trace::measure::seconds(world.now);
         let (mut sent, mut received) = (Samples::default(), Samples::default());
         let a_second = |bytes: u64| (bytes as f64 / simulated_s.max(1e-9)) as u64;
         let (mut messages, mut counts) = (0, Counts::default());

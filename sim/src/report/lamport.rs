@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::markup::{Markup, px};
-use crate::chronicle::{Message, Past};
-use crate::host_names::HostNames;
-use crate::measure::seconds;
-use crate::net::HostNo;
-use crate::queue::Nanos;
+use crate::trace::chronicle::{Message, Past};
+use crate::trace::measure::seconds;
+use crate::world::host_names::HostNames;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 const LEFT: f64 = 84.0;
 const RIGHT: f64 = 900.0;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use crate::host_names::HostNames;
-use crate::measure::seconds;
-use crate::net::{Conditions, HostNo};
-use crate::queue::Nanos;
 use crate::scenario::{Action, Crash, Spoil, Step, Target};
+use crate::trace::measure::seconds;
+use crate::world::host_names::HostNames;
+use crate::world::net::{Conditions, HostNo};
+use crate::world::queue::Nanos;
 
 /// What kind of thing happens: decides the colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -144,8 +144,8 @@ fn share(some: &Target, others: &Target) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::{Cut, DiskFate};
+    use crate::world::queue::SECOND;
 
     fn step(at: u64, action: Action) -> Step {
         Step { at: at * SECOND, action }

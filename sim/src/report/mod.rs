@@ -19,7 +19,7 @@ mod tables;
 mod timeline;
 
 use crate::cli::RunOptions;
-use crate::recording::Recording;
+use crate::trace::recording::Recording;
 use distribution::Distribution;
 use json::{Outcome, Timed};
 
@@ -115,7 +115,7 @@ fn slowest(outcomes: &[Outcome]) -> Option<&Outcome> {
 
 /// The figures that are times, over all runs.
 fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
-    let of = |field, title, about, samples: fn(&Timed) -> &Vec<crate::measure::Sample>| {
+    let of = |field, title, about, samples: fn(&Timed) -> &Vec<crate::trace::measure::Sample>| {
         let mut sorted: Vec<f64> =
             outcomes.iter().flat_map(|outcome| samples(&outcome.samples)).map(|sample| sample.value_s).collect();
         sorted.sort_by(f64::total_cmp);
@@ -138,17 +138,17 @@ fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chronicle::{Chronicle, Kind, Message, Note, Past};
-    use crate::failover::Loss;
-    use crate::host_names::HostNames;
-    use crate::invariant::Violation;
-    use crate::measure::{Quantiles, Sample};
-    use crate::net::Conditions;
-    use crate::operator::stack;
-    use crate::queue::SECOND;
-    use crate::recording::{Heat, Series, Stays};
+    use crate::check::Violation;
+    use crate::operators::stack;
     use crate::scenario::{self, Action, Crash, Scenario, Step, Target};
+    use crate::trace::chronicle::{Chronicle, Kind, Message, Note, Past};
+    use crate::trace::failover::Loss;
+    use crate::trace::measure::{Quantiles, Sample};
+    use crate::trace::recording::{Heat, Series, Stays};
     use crate::world::World;
+    use crate::world::host_names::HostNames;
+    use crate::world::net::Conditions;
+    use crate::world::queue::SECOND;
     use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey, ServiceName, Slot};
     use dunlin_gossip::rng::Seed;
     use std::sync::Arc;

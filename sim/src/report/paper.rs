@@ -3,8 +3,8 @@
 use super::marks::Mark;
 use super::markup::{Markup, px};
 use super::scale::{Scale, round_step};
-use crate::measure::seconds;
-use crate::recording::Recording;
+use crate::trace::measure::seconds;
+use crate::trace::recording::Recording;
 
 /// Width of a drawing over time, in its own units.
 pub(super) const WIDTH: f64 = 960.0;

@@ -4,8 +4,8 @@ use super::markup::{Markup, px};
 use super::paper::width;
 use super::scale::{Scale, grouped, label, round_step, time};
 use super::tables::{begin, end, row};
-use crate::measure::Quantiles;
-use crate::sweep::{SizeRow, Sweep};
+use crate::bench::sweep::{SizeRow, Sweep};
+use crate::trace::measure::Quantiles;
 
 const STYLE: &str = include_str!("style.css");
 /// Looks of a drawing that stands alone, on a light ground and on a dark one.

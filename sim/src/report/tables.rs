@@ -7,8 +7,8 @@ use super::json::Outcome;
 use super::marks::shortened;
 use super::markup::Markup;
 use super::scale::{bytes, count, grouped, rounded, time};
-use crate::measure::seconds;
-use crate::recording::Stay;
+use crate::trace::measure::seconds;
+use crate::trace::recording::Stay;
 use dunlin_gossip::model::ReplicaKey;
 
 /// More seeds are not listed; all are in `report.json`.

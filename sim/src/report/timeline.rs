@@ -5,7 +5,7 @@ use super::marks::Mark;
 use super::markup::{Markup, px};
 use super::paper::{Axis, RIGHT, TOP, width};
 use super::scale::count;
-use crate::invariant::Violation;
+use crate::check::Violation;
 
 /// Height of a row.
 const ROW: f64 = 16.0;

@@ -6,8 +6,8 @@ use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
 use super::{Count, RolloutWord};
-use crate::net::{Conditions, HostNo};
-use crate::queue::Nanos;
+use crate::world::net::{Conditions, HostNo};
+use crate::world::queue::Nanos;
 
 /// Which hosts an action is about.
 #[derive(Clone, PartialEq, Eq, Debug)]

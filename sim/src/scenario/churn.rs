@@ -13,8 +13,8 @@ use super::node::host_names;
 use super::outages::{Outages, read};
 use super::write::{quoted, time};
 use super::yaml::Value;
-use crate::net::HostNo;
-use crate::queue::{MS, Nanos};
+use crate::world::net::HostNo;
+use crate::world::queue::{MS, Nanos};
 
 /// A drawn time is at most so many times the shortest.
 const TAIL: u64 = 1_024;
@@ -169,7 +169,7 @@ impl Scenario {
 mod tests {
     use super::super::{parse, parse_with};
     use super::*;
-    use crate::queue::SECOND;
+    use crate::world::queue::SECOND;
 
     const REST: &str = "name: x\nabout: y\nhosts: 2\nsettle: 5s\nend: 100s\n";
 

@@ -11,7 +11,7 @@ use super::model::line;
 use super::waves::MOST_FIRST;
 use super::yaml::Value;
 use super::{ServiceLine, WaveLine, parse};
-use crate::queue::{MS, Nanos};
+use crate::world::queue::{MS, Nanos};
 
 /// The services of `compose`, and the waves if the file asks for such.
 pub(super) fn read(value: Value<'_>, hosts: u32) -> Result<(Vec<ServiceLine>, Option<WaveLine>), String> {
@@ -64,7 +64,8 @@ fn with_folder_homes(mut project: Project, is_file: &dyn Fn(&str) -> bool) -> Pr
     let is_folder = |path: &str| !is_file(path) && !is_file(path.trim_start_matches('/'));
     let folders = project.paths.iter().filter(|(path, usage)| usage.is_beside && is_folder(path));
     let paths = folders.map(|(path, usage)| (path.clone(), LocalPath { usage: *usage, ..LocalPath::default() }));
-    let deploy = Deploy { stack: crate::operator::stack(), services: project.services.clone(), paths: paths.collect() };
+    let deploy =
+        Deploy { stack: crate::operators::stack(), services: project.services.clone(), paths: paths.collect() };
     if let Ok(decided) = deploy.decide(&Cluster::empty(), &Survey::new()) {
         project.services = decided.services;
     }

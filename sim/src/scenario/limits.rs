@@ -4,7 +4,7 @@
 use super::Count;
 use super::write::{count, time};
 use super::yaml::{Map, Value};
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 /// Upper bounds; none: any figure will do.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

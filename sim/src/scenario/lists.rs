@@ -12,8 +12,8 @@ use super::parse::small;
 use super::yaml::{Map, Value};
 use super::zones::{numbered, zones_named};
 use super::{MOST_ZONES, NodeLine, Ordered, ServiceLine, When};
-use crate::placing::list;
-use crate::queue::{MS, Nanos, SECOND};
+use crate::bench::placing::list;
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// `{file: nodes.csv, take: 30}`: neighbours that are alike and have no names are one line.
 pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {

@@ -5,7 +5,7 @@
 
 use super::decimal::scaled;
 use super::node::by_name;
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 /// One-way times between machines.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -46,9 +46,9 @@ pub(crate) use write::{conditions_text, service_line, time};
 pub(crate) use zones::read_zones;
 pub use zones::{Zones, zones_named};
 
-use crate::net::Conditions;
-use crate::queue::Nanos;
-use crate::workload::Behaviour;
+use crate::world::net::Conditions;
+use crate::world::queue::Nanos;
+use crate::world::workload::Behaviour;
 
 /// The most hosts that a world may have.
 pub(crate) const MAX_HOSTS: u32 = 100_000;

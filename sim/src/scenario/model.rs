@@ -11,7 +11,7 @@ use serde_json::{Map as Object, Value as Json};
 
 use super::yaml::Value;
 use super::{Count, ServiceLine, parse};
-use crate::workload::Behaviour;
+use crate::world::workload::Behaviour;
 
 /// A process of a job that says nothing ends after so long.
 const JOB_MS: u64 = 2_000;
@@ -157,7 +157,7 @@ mod tests {
     use super::super::service_line;
     use super::super::yaml::value;
     use super::*;
-    use dunlin_core::cron::parse as calendar;
+    use dunlin_core::jobs::cron::parse as calendar;
     use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol, Tail};
 
     fn particular() -> Service {

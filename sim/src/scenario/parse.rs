@@ -14,9 +14,9 @@ use super::{
     Limits, MAX_HOSTS, NodeLine, Ordered, Recorded, Scenario, ServiceLine, Start, WaveLine, When, Zones, compose,
     lists, model, node, policy,
 };
-use crate::net::{Conditions, preset};
-use crate::queue::{MS, Nanos};
-use crate::workload::Behaviour;
+use crate::world::net::{Conditions, preset};
+use crate::world::queue::{MS, Nanos};
+use crate::world::workload::Behaviour;
 
 const KEYS: &str = "name, about, hosts, nodes, start, zones, capacity, skew, drift-ppm, forget, rebalance, network, \
                     waves, compose, services, tasks, timeline, churn, settle, limits, end, faults-may-miss, recorded";

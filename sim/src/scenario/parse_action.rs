@@ -8,8 +8,8 @@ use super::action::{Action, Crash, Cut, DiskFate, Files, Order, Spoil, Step, Swa
 use super::parse::conditions;
 use super::policy;
 use super::yaml::{Map, Value};
-use crate::net::{Conditions, HostNo};
-use crate::queue::{MS, Nanos};
+use crate::world::net::{Conditions, HostNo};
+use crate::world::queue::{MS, Nanos};
 
 const ACTIONS: &str = "deploy, conflict, double-deploy, scale, rollout, remove, drain, undrain, cordon, uncordon, remove-nodes, no-schedule, no-execute, untaint, label, write-loop, poison, crash-agents, roll, crash-hosts, kill-processes, \
                        hang-processes, restart, partition, mute, deafen, clog, refuse, lossy, flip-flop, swizzle, sever, half-sever, \

@@ -7,7 +7,7 @@ use super::Count;
 use super::parse::small;
 use super::write::{count, time};
 use super::yaml::{Map, Value};
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 const KEYS: &str = "parallelism, delay, order, monitor, on-failure, max-failure-ratio, canary, promote-after";
 const ACTIONS: [FailureAction; 4] =

@@ -1,12 +1,12 @@
 //! When a service of a scenario is due by the calendar: the same words as in a Compose file, by UTC.
 
-use dunlin_core::cron::parse;
+use dunlin_core::jobs::cron::parse;
 use dunlin_gossip::model::{Cron, Job, Missed, Overlap};
 use dunlin_gossip::time::Duration;
 
 use super::write::{quoted, time};
 use super::yaml::Value;
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 /// `{cron: "* * * * *", overlap: forbid, missed: skip, deadline: 30s, history: 2}`.
 pub(super) fn read(value: Value<'_>) -> Result<Cron, String> {

@@ -6,7 +6,7 @@ use dunlin_gossip::time::Duration;
 use super::parse::small;
 use super::write::time;
 use super::yaml::{Value, value};
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 /// So many hosts can be named.
 pub(super) const MOST_FIRST: u32 = 256;

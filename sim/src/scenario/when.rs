@@ -2,7 +2,7 @@
 
 use super::write::time;
 use super::yaml::Map;
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 /// From when until when.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -51,7 +51,7 @@ impl When {
 mod tests {
     use super::super::parse;
     use super::*;
-    use crate::queue::SECOND;
+    use crate::world::queue::SECOND;
 
     fn service(keys: &str) -> Result<When, String> {
         let text = format!("name: x\nabout: y\nhosts: 2\nservices:\n  - {{name: web, {keys}}}\nsettle: 1s\nend: 99s\n");

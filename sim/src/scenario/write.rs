@@ -8,8 +8,8 @@ use dunlin_gossip::wire::WireVersion;
 
 use super::action::{Action, Crash, Cut, DiskFate, Order, Spoil, Target};
 use super::{Count, Limits, Recorded, Scenario, ServiceLine, Start, Zones};
-use crate::net::{Conditions, preset_name};
-use crate::queue::{MS, Nanos, SECOND};
+use crate::world::net::{Conditions, preset_name};
+use crate::world::queue::{MS, Nanos, SECOND};
 
 impl Scenario {
     /// As a scenario file. Reading it gives an equal scenario.
@@ -343,7 +343,7 @@ fn spoil(how: Spoil, hosts: &str) -> String {
 mod tests {
     use super::super::{names, parse, text};
     use super::*;
-    use crate::swarm;
+    use crate::search::swarm;
 
     #[test]
     fn what_is_written_reads_as_the_same_scenario() -> Result<(), String> {

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use super::Count;
 use super::keys::given_twice;
 use super::zones::numbered;
-use crate::queue::{MS, Nanos, SECOND};
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// Finds a file that a scenario names: under which path, and what it says.
 pub(super) type Reader<'a> = &'a dyn Fn(&str) -> Result<(String, String), String>;

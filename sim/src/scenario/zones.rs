@@ -6,14 +6,14 @@ use super::MOST_ZONES;
 use super::parse::{latency, small};
 use super::write::{table, zone_letter};
 use super::yaml::{Value, value};
-use crate::queue::Nanos;
+use crate::world::queue::Nanos;
 
 /// Zones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Zones {
     /// How many.
     pub count: u32,
-    /// One-way latencies between them, as in [`Conditions::latency`](crate::net::Conditions::latency); inside they are the
+    /// One-way latencies between them, as in [`Conditions::latency`](crate::world::net::Conditions::latency); inside they are the
     /// network's. Empty: the same.
     pub latency: Vec<Nanos>,
     /// The same between two of them, the lower number first, or inside one, where that was measured.
@@ -110,7 +110,7 @@ pub(super) fn zones_beside(names: &BTreeSet<String>, mut taken: BTreeSet<u32>) -
 mod tests {
     use super::super::parse;
     use super::*;
-    use crate::queue::MS;
+    use crate::world::queue::MS;
 
     const REST: &str = "name: x\nabout: y\nhosts: 4\nend: 9s\nsettle: 1s\n";
 

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 
-use crate::invariant::Violation;
-use crate::net::{Conditions, HostNo};
-use crate::queue::{MS, Nanos, SECOND};
+use crate::check::Violation;
 use crate::scenario::{Action, Count, Cut, Recorded, Scenario, Spoil, Start, Step, Target, Zones};
 use crate::world::World;
+use crate::world::net::{Conditions, HostNo};
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// Seeds that are tried in addition to the last that failed.
 const OTHER_SEEDS: u64 = 4;

@@ -14,13 +14,13 @@ pub use dunlin_gossip::wire::WireVersion;
 
 pub use crate::scenario::{Crash, Cut, DiskFate, Order, RolloutWord, Spoil, Start, Swallowed, Target};
 
-use crate::net::{Conditions, HostNo};
-use crate::queue::{MS, Nanos, SECOND};
 use crate::scenario::{
     Action, Count, Files, Limits, Recorded, Scenario, Step, Zones, conditions_text, read_conditions, read_limits,
     read_node, read_service, read_time, read_waves, read_zones, service_line, time,
 };
 use crate::world::World;
+use crate::world::net::{Conditions, HostNo};
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// A moment after everything must have settled, so that what does not last is seen.
 const AFTER: Nanos = 10 * SECOND;

@@ -8,7 +8,7 @@
 mod apart;
 
 use apart::{canaries, chores, differ, learnt, lone, marks, patience, priorities, ratios, rules, undone};
-use dunlin_core::cron::parse;
+use dunlin_core::jobs::cron::parse;
 use dunlin_gossip::model::{
     Canary, Cron, FailureAction, Job, Missed, Overlap, Promotion, Resources, RolloutPolicy, UpdateOrder, UpdatePolicy,
 };
@@ -16,13 +16,13 @@ use dunlin_gossip::rng::{Ratio, Rng, Seed};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::WireVersion;
 
-use crate::net::{Conditions, preset};
-use crate::queue::{MS, Nanos, SECOND};
 use crate::scenario::{
     Action, Count, Crash, Cut, DiskFate, Files, Limits, Order, RolloutWord, Scenario, ServiceLine, Spoil, Start, Step,
     Target, Zones, policy,
 };
-use crate::workload::Behaviour;
+use crate::world::net::{Conditions, preset};
+use crate::world::queue::{MS, Nanos, SECOND};
+use crate::world::workload::Behaviour;
 
 /// The first write.
 const FIRST: Nanos = 12 * SECOND;

@@ -8,25 +8,25 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dunlin_core::face::{Event as CoreEvent, EventKind, Output};
-use dunlin_gossip::face::MemberReason;
+use dunlin_core::contract::{Event as CoreEvent, EventKind, Output};
+use dunlin_gossip::contract::MemberReason;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, Slot};
 use dunlin_gossip::rng::Seed;
 use dunlin_names::NameChange;
 
-use crate::answers::Answers;
-use crate::chronicle::{Kind, Message, Note, Past};
-use crate::concern::Concern;
-use crate::event::Event;
-use crate::host_names::HostNames;
-use crate::net::HostNo;
-use crate::queue::{Nanos, SECOND};
+use crate::check::answers::Answers;
+use crate::check::truth::Truth;
 use crate::scenario::{Scenario, Target};
-use crate::truth::Truth;
-use crate::watch::Watch;
+use crate::trace::chronicle::{Kind, Message, Note, Past};
+use crate::trace::progress::Watch;
+use crate::trace::subjects::Concern;
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::host_names::HostNames;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
 
 /// The last news of each replica or host are kept: ten from each of 10,000 hosts.
 const MAX_NEWS: usize = 100_000;
@@ -420,9 +420,9 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::operator::stack;
-    use crate::queue::MS;
+    use crate::operators::stack;
     use crate::scenario::parse;
+    use crate::world::queue::MS;
     use dunlin_gossip::model::{ServiceKey, ServiceName};
 
     #[test]

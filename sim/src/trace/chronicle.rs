@@ -1,17 +1,17 @@
 //! What passed between hosts while a run was recorded: what was sent by kind, whom somebody gave up wrongly, how failovers went, and of
-//! broken promises what led to them, which is [found out](crate::trail) once the run is over.
+//! broken promises what led to them, which is [found out](crate::trace::causes) once the run is over.
 //!
 //! Like the recording it only reads: a run takes the same course with it and without it, and its size is bounded.
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Event as CoreEvent, EventKind};
-use dunlin_gossip::face::FrameClass;
+use dunlin_core::contract::{Event as CoreEvent, EventKind};
+use dunlin_gossip::contract::FrameClass;
 
-use crate::concern::Concern;
-use crate::failover::Failovers;
-use crate::net::HostNo;
-use crate::queue::Nanos;
+use crate::trace::failover::Failovers;
+use crate::trace::subjects::Concern;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 /// So many accusations are kept.
 const MAX_ACCUSATIONS: usize = 1_000;

@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dunlin_core::face::{Event as CoreEvent, EventKind};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_core::contract::{Event as CoreEvent, EventKind};
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 
-use crate::chronicle::Note;
-use crate::doubts::Doubts;
-use crate::net::HostNo;
-use crate::queue::{Nanos, SECOND};
-use crate::truth::Instance;
+use crate::check::truth::Instance;
+use crate::trace::chronicle::Note;
+use crate::trace::suspicions::Doubts;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
 
 /// So many failovers are kept: those of a third of 10,000 hosts, with room to spare,
 const MAX_FAILOVERS: usize = 20_000;
@@ -413,12 +413,13 @@ impl Failovers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_gossip::face::MemberState;
+    use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::ServiceName;
     use dunlin_gossip::time::Wall;
 
     fn replica() -> ReplicaKey {
-        let service = ServiceKey { stack: crate::operator::stack(), service: ServiceName::new("web").expect("a name") };
+        let service =
+            ServiceKey { stack: crate::operators::stack(), service: ServiceName::new("web").expect("a name") };
         ReplicaKey { service, slot: Slot::Number(1) }
     }
 

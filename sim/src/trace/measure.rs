@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::queue::{Nanos, SECOND};
+use crate::world::queue::{Nanos, SECOND};
 
 /// Samples of one figure, each with the moment at which it was taken.
 #[derive(Clone, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::queue::{MS, Nanos};
+use crate::world::queue::{MS, Nanos};
 
 /// Shared by all threads that run seeds and the one that looks.
 #[derive(Debug, Default)]

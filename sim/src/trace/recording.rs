@@ -7,24 +7,24 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::Node;
-use dunlin_core::face::{Event as CoreEvent, EventKind};
-use dunlin_gossip::face::MemberState;
+use dunlin_core::contract::{Event as CoreEvent, EventKind};
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, ServiceKey, Slot};
 use serde::Serialize;
 
-use crate::answers::{Answers, Place};
-use crate::chronicle::{Chronicle, Kind};
-use crate::host::Host;
-use crate::host_names::HostNames;
-use crate::host_set::HostSet;
-use crate::inside;
-use crate::invariant::p3_progress;
-use crate::measure::seconds;
-use crate::net::{Conditions, HostNo};
-use crate::queue::{MS, Nanos, SECOND};
+use crate::check::answers::{Answers, Place};
+use crate::check::node_view;
+use crate::check::p3_progress;
 use crate::scenario::Step;
+use crate::trace::chronicle::{Chronicle, Kind};
+use crate::trace::measure::seconds;
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::host_names::HostNames;
+use crate::world::host_set::HostSet;
+use crate::world::net::{Conditions, HostNo};
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// At most so many samples are taken of a run, at equal distances.
 const MAX_SAMPLES: u64 = 600;
@@ -244,7 +244,7 @@ impl World {
             // claims it for a new revision.
             let is_away = |host: HostNo| net.is_parted(host, by) || hosts[host as usize].paused_until > *now;
             let node = hosts[by as usize].node.as_ref();
-            let holds = |host: HostNo| node.and_then(|node| inside::member(node, hosts[host as usize].id));
+            let holds = |host: HostNo| node.and_then(|node| node_view::member(node, hosts[host as usize].id));
             let on = truth.runs.get(replica).into_iter().flatten().map(|run| run.host).filter(|host| *host != by);
             let away: Vec<HostNo> =
                 on.filter(|host| is_away(*host) && holds(*host) == Some(MemberState::Down)).collect();
@@ -265,7 +265,7 @@ impl World {
         let judged: Vec<HostNo> = self.judged().filter(|host| host.is_up()).map(|host| host.no).collect();
         let well = judged.iter().copied().find(|no| self.is_healthy(*no, 0)).or_else(|| judged.first().copied());
         let Some(node) = well.and_then(|no| self.hosts[no as usize].node.as_ref()) else { return };
-        let why = inside::waiting(node);
+        let why = node_view::waiting(node);
         let by = well.unwrap_or_default();
         self.chronicle.iter_mut().for_each(|chronicle| chronicle.failovers.answered(at, by, &why));
     }
@@ -274,7 +274,7 @@ impl World {
     fn lacks(&self, replica: &ReplicaKey) -> bool {
         let node = self.judged().find_map(|host| host.node.as_ref());
         let is_ready = self.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready);
-        !is_ready && node.is_none_or(|node| inside::wants(node, replica) && !inside::is_finished(node, replica))
+        !is_ready && node.is_none_or(|node| node_view::wants(node, replica) && !node_view::is_finished(node, replica))
     }
 
     /// What was recorded, once the run is over.
@@ -363,14 +363,14 @@ impl World {
         let commonest = self.states().into_values().max_by_key(|(nodes, _)| *nodes);
         let Some((_, node)) = commonest else { return BTreeMap::new() };
         let jobs = services.iter().filter(|(_, mode)| mode.job().is_some());
-        jobs.map(|(service, _)| (service.clone(), inside::open_slots(node, service))).collect()
+        jobs.map(|(service, _)| (service.clone(), node_view::open_slots(node, service))).collect()
     }
 
     /// The states that nodes hold: by how many each, and one of these.
     fn states(&self) -> BTreeMap<u64, (u64, &Node)> {
         let mut states = BTreeMap::new();
         for node in self.judged().filter_map(|host| host.node.as_deref()) {
-            states.entry(inside::state_hash(node)).or_insert((0, node)).0 += 1;
+            states.entry(node_view::state_hash(node)).or_insert((0, node)).0 += 1;
         }
         states
     }
@@ -380,8 +380,11 @@ impl World {
         let states = self.states();
         let commonest = states.iter().max_by_key(|(_, (nodes, _))| *nodes).map(|(state, _)| *state);
         for (no, letters) in heat.hosts.iter().zip(&mut heat.letters) {
-            let state =
-                self.hosts.get(*no as usize).and_then(|host| host.node.as_ref()).map(|node| inside::state_hash(node));
+            let state = self
+                .hosts
+                .get(*no as usize)
+                .and_then(|host| host.node.as_ref())
+                .map(|node| node_view::state_hash(node));
             letters.push(state.map_or(' ', |state| if Some(state) == commonest { '.' } else { 'x' }));
         }
         series.nodes_up.push(nodes.len() as u64);

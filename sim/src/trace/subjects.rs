@@ -1,12 +1,12 @@
 //! What a broken promise is about: the replicas and hosts that its text names, and when it was. It is read from the text, so that what
-//! people are told and [what is looked for](crate::trail) cannot differ.
+//! people are told and [what is looked for](crate::trace::causes) cannot differ.
 
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceName, Slot};
 
-use crate::net::HostNo;
-use crate::operator::stack;
-use crate::queue::Nanos;
+use crate::operators::stack;
 use crate::world::World;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 /// More of either are not looked for: who is named first counts most.
 const MAX_HOSTS: usize = 3;
@@ -119,11 +119,11 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::answers::Told;
-    use crate::invariant::p8_honest_names;
-    use crate::operator::service_key;
-    use crate::queue::SECOND;
+    use crate::check::answers::Told;
+    use crate::check::p8_honest_names;
+    use crate::operators::service_key;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     #[test]
     fn a_promise_is_about_what_its_text_names() -> Result<(), String> {

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 
-use crate::net::HostNo;
-use crate::queue::Nanos;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 /// So many places at most, of 16 bytes each: enough for the loss of a third of 10,000 hosts.
 const MAX_PLACES: usize = 40_000_000;

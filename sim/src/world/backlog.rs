@@ -6,10 +6,10 @@
 //! Never: another order than that in which things came, save that a deadline does not stand in line, and that what a cut held up
 //! stands first.
 
-use crate::event::Event;
-use crate::net::HostNo;
-use crate::queue::Nanos;
 use crate::world::World;
+use crate::world::event::Event;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
 
 impl World {
     /// The event, if it can happen now; else it waits.
@@ -87,8 +87,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario;
+    use crate::world::queue::SECOND;
 
     /// Each message was put into the queue again for each that was taken before it: two million times for these.
     #[test]

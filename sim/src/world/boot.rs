@@ -3,13 +3,13 @@
 //! another boot than the disk alone would lead to.
 
 use dunlin_core::Node;
-use dunlin_core::face::{NodeConfig, Outputs};
-use dunlin_gossip::face::Boot;
+use dunlin_core::contract::{NodeConfig, Outputs};
+use dunlin_gossip::contract::Boot;
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 
-use crate::host::Host;
-use crate::start::Past;
+use crate::world::host::Host;
+use crate::world::start::Past;
 
 /// The agent that starts now.
 pub(crate) fn agent(
@@ -35,13 +35,13 @@ pub(crate) fn agent(
 mod tests {
     use std::sync::Arc;
 
-    use dunlin_core::face::Output;
-    use dunlin_gossip::face::GossipOutput;
+    use dunlin_core::contract::Output;
+    use dunlin_gossip::contract::GossipOutput;
 
     use super::*;
     use crate::scenario::parse;
-    use crate::start::generation;
     use crate::world::World;
+    use crate::world::start::generation;
 
     #[test]
     fn what_was_read_for_all_is_what_one_would_have_read() -> Result<(), String> {

@@ -4,7 +4,7 @@
 
 use dunlin_gossip::id::NodeId;
 
-use crate::net::HostNo;
+use crate::world::net::HostNo;
 
 /// Sorted by node. Ids are hashes: where one stands is guessed, and looked for from there.
 #[derive(Debug, Default)]

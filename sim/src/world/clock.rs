@@ -3,7 +3,7 @@
 
 use dunlin_gossip::time::{Instant, Wall};
 
-use crate::queue::{MS, Nanos};
+use crate::world::queue::{MS, Nanos};
 
 /// The wall clock of a world at its beginning: half past midnight on 2026-01-01, in milliseconds. Clocks that are off do not
 /// differ about the hour then, and no hour ends in the first half of one.

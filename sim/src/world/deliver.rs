@@ -1,20 +1,20 @@
 //! The simulated shell around a core: every output is done here, every answer comes back as an event.
 
-use dunlin_core::face::{DriverCommand, Event as CoreEvent, EventKind, Input, Output, Trial};
-use dunlin_gossip::face::{Frame, GossipEvent, GossipInput, GossipOutput, LinkId, MemberState, REMOVED};
+use dunlin_core::contract::{DriverCommand, Event as CoreEvent, EventKind, Input, Output, Trial};
+use dunlin_gossip::contract::{Frame, GossipEvent, GossipInput, GossipOutput, LinkId, MemberState, REMOVED};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::SEAL_OVERHEAD;
 use dunlin_gossip::model::{AllocId, ReplicaKey, ServiceKey};
 use dunlin_names::NameChange;
 
-use crate::answers::{Place, Told};
-use crate::chronicle::{Kind, Message};
-use crate::event::{Event, Seal};
-use crate::host::RECOVERY;
-use crate::inside;
-use crate::invariant::{p2_disk_first, p2_unknown_kinds, p8_honest_names};
-use crate::net::{CREDIT_PORTION, HostNo, IDLE_TIMEOUT};
-use crate::queue::{MS, Nanos};
+use crate::check::answers::{Place, Told};
+use crate::check::node_view;
+use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names};
+use crate::trace::chronicle::{Kind, Message};
+use crate::world::event::{Event, Seal};
+use crate::world::host::RECOVERY;
+use crate::world::net::{CREDIT_PORTION, HostNo, IDLE_TIMEOUT};
+use crate::world::queue::{MS, Nanos};
 use crate::world::{SUPERVISED, World};
 
 /// IP and UDP headers.
@@ -458,12 +458,12 @@ impl World {
         let Some(about) = self.by_id.get(&about).copied() else { return };
         let host = &self.hosts[no as usize];
         let Some(node) = host.node.as_ref() else { return };
-        if inside::member(node, self.hosts[about as usize].id) != Some(MemberState::Down) {
+        if node_view::member(node, self.hosts[about as usize].id) != Some(MemberState::Down) {
             return;
         }
         // That an earlier boot is over is the truth, even to who hears of it when the next one runs.
         let is_of_this_boot =
-            inside::boot_of(node, self.hosts[about as usize].id) == self.hosts[about as usize].running();
+            node_view::boot_of(node, self.hosts[about as usize].id) == self.hosts[about as usize].running();
         if is_of_this_boot
             && self.is_healthy(about, RECOVERY)
             && self.is_healthy(no, 0)
@@ -480,7 +480,7 @@ impl World {
         }
     }
 
-    /// True if a host runs, is [awake](crate::host::Host::is_awake), and at least half of the others reach it and are
+    /// True if a host runs, is [awake](crate::world::host::Host::is_awake), and at least half of the others reach it and are
     /// reached by it. What such hosts hold of each other is theirs to get right, whatever lies between the two.
     pub(crate) fn is_healthy(&mut self, no: HostNo, awake: Nanos) -> bool {
         let host = &self.hosts[no as usize];
@@ -495,9 +495,9 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::host::Host;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::host::Host;
+    use crate::world::queue::SECOND;
 
     /// What a flock at rest sends in a minute, and what of it arrives.
     fn in_a_minute(network: &str) -> Result<(u64, u64), String> {

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dunlin_gossip::face::{Boot, PersistOp, PersistSeq};
+use dunlin_gossip::contract::{Boot, PersistOp, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record};
 
-use crate::queue::{MS, Nanos};
+use crate::world::queue::{MS, Nanos};
 
 /// So many changes may lie unordered, and in addition as many as there are in order.
 const LOG: usize = 4_096;

@@ -1,14 +1,14 @@
 //! Everything that can happen in a world, as one closed enum.
 
-use dunlin_core::face::DriverEvent;
-use dunlin_gossip::face::Frame;
+use dunlin_core::contract::DriverEvent;
+use dunlin_gossip::contract::Frame;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::AllocId;
 
-use crate::net::HostNo;
-use crate::queue::Nanos;
-use crate::workload::ProcessStep;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
+use crate::world::workload::ProcessStep;
 
 /// With what a packet was sealed.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub(crate) enum Event {
     /// An agent starts.
     AgentStarts { host: HostNo, power: u32 },
     /// A program that writes in a loop writes again.
-    WriteAgain { host: HostNo, again: crate::operator::Loop },
+    WriteAgain { host: HostNo, again: crate::operators::Loop },
     /// Somebody looks whether this host's node was removed, for which another one was asked.
     RemoveAgain { host: HostNo, asked: HostNo },
     /// A newcomer leaves the door of the host that he asked.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_core::face::NodeConfig;
-use dunlin_core::skip::AtHand;
+use dunlin_core::contract::NodeConfig;
+use dunlin_core::poison::AtHand;
 use dunlin_core::{Counts, Node};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;
@@ -15,13 +15,13 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::WireVersion;
 use dunlin_names::Zone;
 
-use crate::clock::Clock;
-use crate::disk::Disk;
-use crate::event::Event;
-use crate::net::HostNo;
-use crate::queue::{Nanos, SECOND};
 use crate::scenario::{NodeLine, Scenario};
-use crate::workload::Processes;
+use crate::world::clock::Clock;
+use crate::world::disk::Disk;
+use crate::world::event::Event;
+use crate::world::net::HostNo;
+use crate::world::queue::{Nanos, SECOND};
+use crate::world::workload::Processes;
 
 /// Each end of a link sends one datagram in this time while nothing else goes over it. Measured on two idle agents: 0.47 a
 /// second and end, of 37 bytes, and IP and UDP headers.

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::host::Host;
-use crate::net::HostNo;
+use crate::world::host::Host;
+use crate::world::net::HostNo;
 
 /// The name of each host, by its number. One that was set up anew keeps the name of the machine that it is.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -1,7 +1,7 @@
 //! A set of hosts, with a bit for each. There is one for each instance that anybody answers with, and each host that
 //! hears of the instance changes it.
 
-use crate::net::HostNo;
+use crate::world::net::HostNo;
 
 /// The set.
 #[derive(Clone, Debug, Default)]

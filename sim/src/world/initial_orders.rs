@@ -10,10 +10,10 @@ use dunlin_gossip::model::{Asker, Drain, NodeOrders, TaintEffect};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Context, Record, RecordId, codec};
 
-use crate::host::Host;
 use crate::scenario::{Ordered, Scenario};
-use crate::start::{before, generation};
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::start::{before, generation};
 
 /// It was said so many milliseconds before: in the hour that is not over.
 const SAID: u64 = 60_000;
@@ -71,8 +71,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::queue::SECOND;
     use crate::scenario::parse;
+    use crate::world::queue::SECOND;
 
     /// How many replicas run on each host at the beginning, and after a minute.
     fn runs(start: &str, services: &str, timeline: &str) -> Result<[Vec<usize>; 2], String> {

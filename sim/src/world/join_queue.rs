@@ -10,11 +10,11 @@ use std::sync::Arc;
 use dunlin_gossip::engine::owed_copy;
 use dunlin_gossip::wire::{Kind, Record};
 
-use crate::disk::Image;
-use crate::event::Event;
-use crate::net::HostNo;
-use crate::queue::{MS, Nanos, SECOND};
 use crate::world::World;
+use crate::world::disk::Image;
+use crate::world::event::Event;
+use crate::world::net::HostNo;
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// Newcomers that an agent serves at a time.
 const PLACES: usize = 8;
@@ -120,8 +120,8 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::host::Host;
     use crate::scenario::parse;
+    use crate::world::host::Host;
 
     /// Forty hosts that all start within a millisecond.
     fn crowd() -> Result<World, String> {

@@ -1,36 +1,51 @@
 //! A world: hosts, network and time. Events happen in order of (time, sequence); nothing else moves.
 
+pub(crate) mod backlog;
+pub(crate) mod boot;
+pub(crate) mod by_id;
+pub(crate) mod clock;
+pub(crate) mod deliver;
+pub(crate) mod disk;
+pub(crate) mod event;
+pub(crate) mod host;
+pub(crate) mod host_names;
+pub(crate) mod host_set;
+pub(crate) mod initial_orders;
+pub(crate) mod join_queue;
+pub(crate) mod net;
+pub(crate) mod queue;
+pub(crate) mod start;
+pub(crate) mod workload;
+
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use dunlin_core::face::{DriverEvent, Exit, Input, NodeConfig, Outputs};
-use dunlin_gossip::face::GossipInput;
+use dunlin_core::contract::{DriverEvent, Exit, Input, NodeConfig, Outputs};
+use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::ClusterId;
 use dunlin_gossip::model::{AllocId, ReplicaKey};
 use dunlin_gossip::rng::{Rng, Seed};
 
-use crate::answers::Answers;
-use crate::boot;
-use crate::by_id::ById;
-use crate::chronicle::Chronicle;
-use crate::clock::Clock;
-use crate::disk::Image;
-use crate::event::Event;
+use crate::check::answers::Answers;
+use crate::check::draining_answers::Partings;
+use crate::check::node_view;
+use crate::check::truth::{Run, Truth};
+use crate::check::{Checks, p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p7_share, p8_answers};
 use crate::fault::Faults;
-use crate::host::Host;
-use crate::inside;
-use crate::invariant::{Checks, p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p7_share, p8_answers};
-use crate::net::{HostNo, Net};
-use crate::operator::Operator;
-use crate::ordered;
-use crate::parting::Partings;
-use crate::queue::{MS, Nanos, Queue, SECOND};
-use crate::recording::Recorder;
+use crate::operators::Operator;
 use crate::scenario::{Scenario, Start, Step};
-use crate::start::{Past, by_slot, roster};
-use crate::truth::{Run, Truth};
-use crate::workload::{Behaviour, Effect, ProcessStep};
+use crate::trace::chronicle::Chronicle;
+use crate::trace::recording::Recorder;
+use crate::world::by_id::ById;
+use crate::world::clock::Clock;
+use crate::world::disk::Image;
+use crate::world::event::Event;
+use crate::world::host::Host;
+use crate::world::net::{HostNo, Net};
+use crate::world::queue::{MS, Nanos, Queue, SECOND};
+use crate::world::start::{Past, by_slot, roster};
+use crate::world::workload::{Behaviour, Effect, ProcessStep};
 
 /// A unit of counted cost is about a microsecond on a fast core.
 const COST: Nanos = 1_000;
@@ -121,7 +136,7 @@ impl World {
         let count = self.hosts.len() as u64;
         match scenario.start {
             Start::Warm => {
-                let records = [roster(&self.hosts), ordered::records(&self.hosts, &scenario)].concat();
+                let records = [roster(&self.hosts), initial_orders::records(&self.hosts, &scenario)].concat();
                 let base = Arc::new(by_slot(records));
                 for host in &mut self.hosts {
                     host.disk.image = Image::with(Arc::clone(&base));
@@ -428,7 +443,7 @@ impl World {
                 let was_stopped = process.is_stopping();
                 let run = self.truth.run(&replica, alloc);
                 if was_stopped {
-                    let why = inside::why_stopped(&self.hosts[no as usize], alloc);
+                    let why = node_view::why_stopped(&self.hosts[no as usize], alloc);
                     self.process_ended(no, &replica, alloc, why);
                 } else {
                     self.process_lost(no, &replica, alloc, behaviour, "exit");

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dunlin_gossip::face::Frame;
+use dunlin_gossip::contract::Frame;
 use dunlin_gossip::rng::{Ratio, Rng};
 
-use crate::queue::{MS, Nanos, SECOND};
 use crate::scenario::{Cut, Matrix, Zones};
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// A link dies after so long without a packet from the other end; also the patience of a dial.
 pub(crate) const IDLE_TIMEOUT: Nanos = 10 * SECOND;

@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
-use dunlin_core::face::{
+use dunlin_core::claims::rules;
+use dunlin_core::contract::{
     Ack, DriverCommand, DriverEvent, Input, NodeConfig, Output, Outputs, ProbeOutcome, Request, RequestId,
 };
-use dunlin_core::place::{self, Ground, Scene, Waiting};
+use dunlin_core::placement::{self, Ground, Scene, Waiting};
 use dunlin_core::view::InForce;
-use dunlin_core::{Base, Node, claim};
-use dunlin_gossip::face::{Boot, GossipInput, GossipOutput, PersistOp};
+use dunlin_core::{Base, Node};
+use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
@@ -27,17 +28,17 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Context, Kind, Record, RecordId, Stamp, codec};
 use dunlin_names::NameChange;
 
-use crate::answers::{Answers, Told};
-use crate::host::Host;
-use crate::invariant::p4_overcommit;
-use crate::net::HostNo;
-use crate::operator::{file, policies, stack};
-use crate::ordered;
-use crate::promise::{About, Promise};
+use crate::check::answers::{Answers, Told};
+use crate::check::p4_overcommit;
+use crate::check::truth::Run;
+use crate::operators::promise::{About, Promise};
+use crate::operators::{file, policies, stack};
 use crate::scenario::Start;
-use crate::truth::Run;
-use crate::workload::{Effect, ProcessStep};
 use crate::world::World;
+use crate::world::host::Host;
+use crate::world::initial_orders;
+use crate::world::net::HostNo;
+use crate::world::workload::{Effect, ProcessStep};
 
 /// The agents began so long before the world, and the stack was deployed so long before it: hours ago, in an hour that is over.
 const BEGAN: u64 = 3 * 3_600_000;
@@ -68,7 +69,7 @@ impl Past {
         let mut held = State::new(nobody());
         let headers = hosts.iter().map(|host| header(host, world.cluster));
         roster(hosts).into_iter().chain(headers).chain(voters(hosts)).for_each(|record| held.restore(record));
-        let (mut deployed, orders) = (None, ordered::records(hosts, &world.scenario));
+        let (mut deployed, orders) = (None, initial_orders::records(hosts, &world.scenario));
         if world.scenario.start == Start::Running {
             let mut prelude = Prelude { world, held };
             deployed = prelude.deploy();
@@ -226,7 +227,7 @@ impl Prelude<'_> {
             .iter()
             .map(|(replica, force)| Waiting { replica, spec: &force.service.spec, refused_by: &[] })
             .collect();
-        waiting.sort_by_cached_key(place::order_key);
+        waiting.sort_by_cached_key(placement::order_key);
         let (candidates, mix) = (view.candidates(), view.mix());
         let named = |waiting: &Waiting<'_>| self.named(waiting.replica);
         let index_of = |node: NodeId| candidates.iter().position(|candidate| candidate.node == node);
@@ -245,7 +246,7 @@ impl Prelude<'_> {
             let Some(force) = view.services().get(&replica.service) else { continue };
             let site = sites.entry(node).or_insert_with(|| Site::new(host, self.world.cluster, &self.held));
             let (stack, spec) = (&replica.service.stack, &force.service.spec);
-            let homes = place::data(replica, spec).map(|volume| home(host, stack, spec, &volume));
+            let homes = placement::data(replica, spec).map(|volume| home(host, stack, spec, &volume));
             homes.chain(site.claim(replica, force, devices)).for_each(|record| self.held.restore(record));
         }
     }
@@ -265,7 +266,9 @@ impl Prelude<'_> {
     fn start(&mut self) {
         let mut held = self.held.clone();
         // What ran already when something was ordered of its node has come up without that.
-        ordered::cordons(&self.world.hosts, &self.world.scenario).into_iter().for_each(|record| held.restore(record));
+        initial_orders::cordons(&self.world.hosts, &self.world.scenario)
+            .into_iter()
+            .for_each(|record| held.restore(record));
         let base = base(&self.world.hosts, held);
         for no in 0..self.world.host_count() {
             let id = self.world.hosts[no as usize].id;
@@ -308,11 +311,11 @@ impl Site {
         let none = BTreeSet::new();
         let range = &self.config.port_range;
         let ports =
-            claim::choose_ports((specs, force.service.spec.demand()), replica, self.node, range, &self.ports, &none)
+            rules::choose_ports((specs, force.service.spec.demand()), replica, self.node, range, &self.ports, &none)
                 .ok()?;
         self.ports.extend(ports.iter().map(|port| (port.protocol, port.outer)));
-        let epoch = claim::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
-        let (id, mut claim) = claim::first(self.node, replica, force, ports, devices, epoch, self.wall);
+        let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
+        let (id, mut claim) = rules::first(self.node, replica, force, ports, devices, epoch, self.wall);
         // It has run since before the beginning, so it need not prove that it stays up.
         claim.ready_once = force.service.spec.health.is_none();
         let id = RecordId::allocation(self.node, id);
@@ -500,7 +503,7 @@ fn close_hours(hosts: &[Host], held: &mut State) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inside;
+    use crate::check::node_view;
     use crate::scenario::parse;
 
     const STILL: &str = "name: still\nabout: nothing happens\nhosts: 30\nstart: running\nskew: 300ms\ndrift-ppm: 100\n\
@@ -518,7 +521,7 @@ mod tests {
         assert!(world.settled().is_ok());
         for host in &world.hosts {
             let node = host.node.as_ref().ok_or("an agent is gone")?;
-            assert_eq!(Some(inside::state_hash(node)), root, "host {} wrote something", host.no);
+            assert_eq!(Some(node_view::state_hash(node)), root, "host {} wrote something", host.no);
             assert_eq!(
                 (host.processes.all.len(), host.boot),
                 (node.view().nodes().get(&host.id).map_or(0, |known| known.allocations.len()), 1)

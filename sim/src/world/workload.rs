@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{
+use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, FetchOutcome, ProbeOutcome, StartFailure, StartSpec, Trial,
 };
 use dunlin_gossip::model::{AllocId, Exec, Protocol, ReplicaKey, Resources, Workload};
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Instant;
 
-use crate::clock::Clock;
-use crate::queue::{MS, Nanos, SECOND};
+use crate::world::clock::Clock;
+use crate::world::queue::{MS, Nanos, SECOND};
 
 /// A keeper that waits for the end of a lease is looked at so often: a clock's rate may change meanwhile.
 const KEEPER_LOOKS: Nanos = 500 * MS;

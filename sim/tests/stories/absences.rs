@@ -1,6 +1,6 @@
 //! Who was away for long, and what must not come back with him.
 
-use dunlin_sim::story::{Crash, Cut, DiskFate, Spoil, Story};
+use dunlin_sim::search::story::{Crash, Cut, DiskFate, Spoil, Story};
 
 stories! {
     /// A host is cut off while a stack is removed and the hour of the removal ends. The others must not forget it before they have

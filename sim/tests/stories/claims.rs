@@ -1,6 +1,6 @@
 //! Who runs what: room, surplus, and scaling down.
 
-use dunlin_sim::story::{Crash, Cut, Order, Same, Start, Story};
+use dunlin_sim::search::story::{Crash, Cut, Order, Same, Start, Story};
 
 stories! {
     /// Two hosts take over the same replicas behind a cut. When it heals, one of each pair must yield.

@@ -1,6 +1,6 @@
 //! Work that is done again and again: each run is done, and none again whose end is known.
 
-use dunlin_sim::story::{Crash, Cut, DiskFate, Order, Start, Story, ms};
+use dunlin_sim::search::story::{Crash, Cut, DiskFate, Order, Start, Story, ms};
 
 stories! {
     /// A run comes due on both sides of a partition, and each side does it, since it cannot know of the other; the one after the

@@ -1,6 +1,6 @@
 //! Disks first, then words and deeds.
 
-use dunlin_sim::story::{Crash, Start, Story};
+use dunlin_sim::search::story::{Crash, Start, Story};
 
 stories! {
     /// An operator is told that a write is kept. It must be on the disk by then.

@@ -1,6 +1,6 @@
 //! Hosts that are emptied: what runs there is ready elsewhere first, as long as there is an elsewhere.
 
-use dunlin_sim::story::{Crash, Order, Start, Story, ms};
+use dunlin_sim::search::story::{Crash, Order, Start, Story, ms};
 
 stories! {
     /// Three replicas, each slow to become ready, leave their hosts one after the other.

@@ -1,6 +1,6 @@
 //! Work that runs to completion: it is done, and what is done is not done again.
 
-use dunlin_sim::story::{Crash, DiskFate, Start, Story};
+use dunlin_sim::search::story::{Crash, DiskFate, Start, Story};
 
 stories! {
     /// The hosts that worked off a job go for good, and are forgotten: what they did stays done.

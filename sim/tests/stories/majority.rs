@@ -1,6 +1,6 @@
 //! One at most: what would let two processes of a replica run at the same moment, and what a majority goes through.
 
-use dunlin_sim::story::{Crash, Cut, DiskFate, Spoil, Start, Story};
+use dunlin_sim::search::story::{Crash, Cut, DiskFate, Spoil, Start, Story};
 
 /// Short enough for an agent not to stop at once what it runs when it goes on.
 const STALL: u64 = 4_500_000_000;

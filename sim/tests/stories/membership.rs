@@ -1,6 +1,6 @@
 //! Who is alive, and who finds whom again.
 
-use dunlin_sim::story::{Crash, Cut, DiskFate, Spoil, Start, Story, ms, percent};
+use dunlin_sim::search::story::{Crash, Cut, DiskFate, Spoil, Start, Story, ms, percent};
 
 stories! {
     /// A node is silent for good. Suspicion must end by itself, or its replica is never taken over.

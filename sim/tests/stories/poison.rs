@@ -1,7 +1,7 @@
 //! Records over which handlers panic. Only a build that can plant bugs can swallow poison: without it these stories have nothing
 //! to tell.
 
-use dunlin_sim::story::{Crash, Start, Story, Swallowed};
+use dunlin_sim::search::story::{Crash, Start, Story, Swallowed};
 
 stories! {
     /// Whoever reads it panics, everywhere. The record loses its meaning, agents live, and another stack is run as if nothing were.

@@ -1,6 +1,6 @@
 //! What matters more gets the room of what matters less, and never that of its like.
 
-use dunlin_sim::story::{Crash, Order, Start, Story};
+use dunlin_sim::search::story::{Crash, Order, Start, Story};
 
 stories! {
     /// Three hosts are full of what matters less when one more of what matters is wanted.

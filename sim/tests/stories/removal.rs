@@ -1,6 +1,6 @@
 //! Nodes that are removed for good, and what they may do after that: stop what they run, and end.
 
-use dunlin_sim::story::{Crash, Cut, DiskFate, Order, Spoil, Story, ms};
+use dunlin_sim::search::story::{Crash, Cut, DiskFate, Order, Spoil, Story, ms};
 
 stories! {
     /// A node is removed, and somebody starts its agent again: both boots end, and nobody speaks with the second one.

@@ -1,6 +1,6 @@
 //! From one version to the next: what fails goes back, canaries wait, and nobody is needed to lead.
 
-use dunlin_sim::story::{Crash, Cut, RolloutWord, Same, Start, Story, WireVersion, ms};
+use dunlin_sim::search::story::{Crash, Cut, RolloutWord, Same, Start, Story, WireVersion, ms};
 
 stories! {
     /// The second version ends as soon as it runs: the first slot fails, and everything goes back.

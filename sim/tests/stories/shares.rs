@@ -1,6 +1,6 @@
 //! Hosts that came get their share of what runs: slowly, no more than that, and without anybody noticing.
 
-use dunlin_sim::story::{Crash, DiskFate, Order, Start, Story};
+use dunlin_sim::search::story::{Crash, DiskFate, Order, Start, Story};
 
 stories! {
     /// A host dies and returns, and before it has been there for long it dies again: what it took each time it would lose.

@@ -1,6 +1,6 @@
 //! Two versions of the wire in one flock.
 
-use dunlin_sim::story::{Crash, DiskFate, Order, Story, WireVersion};
+use dunlin_sim::search::story::{Crash, DiskFate, Order, Story, WireVersion};
 
 stories! {
     /// A node of the next version writes what the others do not know, and is gone. They all restart, and must still hold it.

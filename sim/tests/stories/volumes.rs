@@ -1,6 +1,6 @@
 //! Volumes: what mounts one waits for the host that has its data, and of two that have begun it one remains.
 
-use dunlin_sim::story::{Crash, Cut, DiskFate, Order, Start, Story};
+use dunlin_sim::search::story::{Crash, Cut, DiskFate, Order, Start, Story};
 
 /// Replicas that mount a volume, on such hosts before the beginning.
 fn db(replicas: u32, on: &str) -> String {

@@ -1,6 +1,6 @@
 //! What runs, and where names say that it runs.
 
-use dunlin_sim::story::{Crash, DiskFate, Start, Story};
+use dunlin_sim::search::story::{Crash, DiskFate, Start, Story};
 
 stories! {
     /// All agents die while the old version of a replica ends, and come back before it has: the new one waits for its port.

@@ -1,6 +1,6 @@
 //! Operators who write without having heard of each other, and programs that do not stop writing.
 
-use dunlin_sim::story::{Crash, Cut, Spoil, Start, Story, ms};
+use dunlin_sim::search::story::{Crash, Cut, Spoil, Start, Story, ms};
 
 stories! {
     /// Each side of a cut deploys a version of its own. The later one is in force everywhere, and the other is kept beside it.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::behind::take_missed;
 use super::owed::take_mark;
 use super::{FULL_MESH, Gossip, GossipConfig};
-use crate::face::{Base, Boot, GossipEvent, GossipOutputs, PersistOp};
+use crate::contract::{Base, Boot, GossipEvent, GossipOutputs, PersistOp};
 use crate::id::{Actor, NodeId};
 use crate::member::Membership;
 use crate::rng::Seed;

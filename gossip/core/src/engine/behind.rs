@@ -13,7 +13,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::{Catching, Gossip, Origin};
-use crate::face::{FrameClass, GossipEvent, GossipOutputs, LinkId, MemberState, NoticeLevel, PersistOp};
+use crate::contract::{FrameClass, GossipEvent, GossipOutputs, LinkId, MemberState, NoticeLevel, PersistOp};
 use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};
 use crate::limits::{MAX_FRAME, MAX_RECORD};

@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::{Gossip, Origin};
-use crate::face::{GossipEvent, GossipOutputs, MemberReason, PeerChange, REMOVED};
+use crate::contract::{GossipEvent, GossipOutputs, MemberReason, PeerChange, REMOVED};
 use crate::id::NodeId;
 use crate::model::{Removal, RemovalKind, RosterEntry};
 use crate::time::Wall;

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::{Catching, Gossip, Origin, owed_copy};
 use crate::canary::{Bug, planted};
-use crate::face::{Frame, FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, REMOVED};
+use crate::contract::{Frame, FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, REMOVED};
 use crate::hash::hash64;
 use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 
 use super::upkeep::GIVE_UP;
 use super::{Catching, Gossip, Origin};
-use crate::face::{GossipOutputs, LinkId, NoticeLevel, PersistOp};
+use crate::contract::{GossipOutputs, LinkId, NoticeLevel, PersistOp};
 use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};
 use crate::time::Duration;

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use super::{Gossip, Origin};
 use crate::canary::{Bug, planted};
-use crate::face::{GossipEvent, GossipOutput, GossipOutputs};
+use crate::contract::{GossipEvent, GossipOutput, GossipOutputs};
 use crate::hash::hash64;
 use crate::id::NodeId;
 use crate::limits::{MAX_PACKET, MAX_WORD};

@@ -5,7 +5,7 @@
 use alloc::vec::Vec;
 
 use super::{FULL_MESH, Gossip, Origin};
-use crate::face::{FrameClass, LinkId};
+use crate::contract::{FrameClass, LinkId};
 use crate::hlc::Hlc;
 use crate::limits::MAX_FRAME;
 use crate::spread::tree::Word;

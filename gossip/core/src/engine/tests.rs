@@ -19,7 +19,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::*;
-use crate::face::{MemberReason, PeerChange};
+use crate::contract::{MemberReason, PeerChange};
 use crate::hash::{hash64, mix};
 use crate::hlc::Hlc;
 use crate::id::{Actor, ClusterId};
@@ -289,7 +289,7 @@ impl World {
                 }
                 GossipOutput::Hangup { link, reason } => {
                     if let Some(far) = self.links.remove(&(n, link)) {
-                        if reason == crate::face::REMOVED {
+                        if reason == crate::contract::REMOVED {
                             self.input(Duration::from_millis(3), far.0, GossipInput::Expelled { by: node(n) });
                         }
                         self.links.remove(&far);

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use super::upkeep::CATCH_UP_PAUSE;
 use super::{Catching, FULL_MESH, Gossip};
-use crate::face::GossipOutputs;
+use crate::contract::GossipOutputs;
 use crate::id::NodeId;
 use crate::wire::{Record, RecordId};
 

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{Catching, FULL_MESH, Gossip};
-use crate::face::{GossipEvent, GossipOutputs, LinkId, MemberState};
+use crate::contract::{GossipEvent, GossipOutputs, LinkId, MemberState};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::spread::links::Link;

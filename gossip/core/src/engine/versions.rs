@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::Gossip;
 use crate::canary::{Bug, planted};
-use crate::face::FrameClass;
+use crate::contract::FrameClass;
 use crate::id::{Generation, NodeId};
 use crate::wire::message::{Head, frame};
 use crate::wire::{Declared, Record, RecordId, WireVersion, codec, rehearsal};

@@ -1,7 +1,7 @@
 //! What the engine tells those who build on it: state, roster, members, links. Reading only: nothing here changes anything.
 
 use super::{Catching, Gossip};
-use crate::face::{LinkId, MemberState};
+use crate::contract::{LinkId, MemberState};
 use crate::id::{Generation, NodeId};
 use crate::limits::MAX_CLOCK_AHEAD;
 use crate::state::State;

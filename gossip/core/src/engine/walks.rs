@@ -10,7 +10,7 @@
 use alloc::vec::Vec;
 
 use super::{Catching, Gossip};
-use crate::face::{Frame, FrameClass, GossipOutputs, LinkId};
+use crate::contract::{Frame, FrameClass, GossipOutputs, LinkId};
 use crate::id::NodeId;
 use crate::limits::MAX_FRAME;
 use crate::spread::links::Walked;

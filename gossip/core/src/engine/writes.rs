@@ -6,7 +6,7 @@ use core::fmt;
 
 use super::{Gossip, Origin};
 use crate::canary::{Bug, planted};
-use crate::face::{FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, PersistSeq};
+use crate::contract::{FrameClass, GossipEvent, GossipOutputs, LinkId, NoticeLevel, PersistOp, PersistSeq};
 use crate::hlc::Hlc;
 use crate::limits::{MAX_BATCH, MAX_CLOCK_AHEAD, MAX_KEY, MAX_RECORD, WRITE_RATE};
 use crate::model::Asker;

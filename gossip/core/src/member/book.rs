@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use super::identity::Boot;
 use super::message::{Claim, Line};
-use crate::face::MemberState;
+use crate::contract::MemberState;
 use crate::id::{Generation, NodeId};
 use crate::rng::Rng;
 

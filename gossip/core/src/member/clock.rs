@@ -9,7 +9,7 @@ use super::probe::Probe;
 use super::timers::{Due, Slot, Timer};
 use super::{Membership, Peer, SwimId};
 use crate::canary::{Bug, planted};
-use crate::face::{MemberReason, MemberState};
+use crate::contract::{MemberReason, MemberState};
 use crate::time::{Duration, Instant};
 
 /// Of our own suspects so many are asked again at a time, and each through so many others.

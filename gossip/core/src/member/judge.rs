@@ -10,7 +10,7 @@ use super::suspicion::Suspicion;
 use super::timers::{Due, Slot};
 use super::{LEFT, Membership, Peer, Refusal, SwimId};
 use crate::canary::{Bug, planted};
-use crate::face::{MemberReason, MemberState};
+use crate::contract::{MemberReason, MemberState};
 use crate::id::NodeId;
 use crate::time::{Duration, Instant};
 

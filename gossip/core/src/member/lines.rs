@@ -10,7 +10,7 @@ use super::identity::{Boot, SwimId};
 use super::message::{Claim, Line};
 use super::{LEFT, Membership, Peer};
 use crate::canary::{Bug, planted};
-use crate::face::MemberState;
+use crate::contract::MemberState;
 use crate::id::{Generation, NodeId};
 use crate::time::Instant;
 

@@ -42,8 +42,8 @@ use suspicion::Suspicion;
 use timers::{Due, Slot, Timers};
 
 use crate::canary::{Bug, planted};
+use crate::contract::{MemberReason, MemberState};
 use crate::engine::Timing;
-use crate::face::{MemberReason, MemberState};
 use crate::id::{Generation, NodeId};
 use crate::rng::{Rng, Seed};
 use crate::time::{Duration, Instant};

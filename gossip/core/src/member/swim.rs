@@ -10,7 +10,7 @@ use super::probe::Probe;
 use super::timers::Slot;
 use super::{LEFT, Membership, Peer, Send, SwimId};
 use crate::canary::{Bug, planted};
-use crate::face::{MemberReason, MemberState};
+use crate::contract::{MemberReason, MemberState};
 use crate::id::NodeId;
 use crate::limits::MAX_PACKET;
 use crate::time::Instant;

@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 use core::mem;
 
-use crate::face::LinkId;
+use crate::contract::LinkId;
 use crate::time::{Duration, Instant};
 use crate::wire::Record;
 

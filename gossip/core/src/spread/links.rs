@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::face::{Frame, FrameClass, GossipOutput, GossipOutputs, INITIAL_CREDIT, LinkId};
+use crate::contract::{Frame, FrameClass, GossipOutput, GossipOutputs, INITIAL_CREDIT, LinkId};
 use crate::few::Few;
 use crate::hlc::Hlc;
 use crate::id::{Generation, NodeId};

@@ -15,7 +15,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use crate::face::LinkId;
+use crate::contract::LinkId;
 use crate::few::Few;
 use crate::time::{Duration, Instant};
 

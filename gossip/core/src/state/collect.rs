@@ -11,7 +11,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::{State, actual, hours};
-use crate::face::PersistOp;
+use crate::contract::PersistOp;
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::Instant;

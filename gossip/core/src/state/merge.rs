@@ -9,7 +9,7 @@ use core::slice;
 use super::actual::Writer;
 use super::{State, actual, desired, facts};
 use crate::canary::{Bug, planted};
-use crate::face::PersistOp;
+use crate::contract::PersistOp;
 use crate::hlc::Clock;
 use crate::id::{Generation, NodeId};
 use crate::time::Wall;

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use super::hours::settled_id;
 use super::walk::{self, Walk};
 use super::*;
-use crate::face::PersistOp;
+use crate::contract::PersistOp;
 use crate::id::Generation;
 use crate::limits::MAX_SIBLINGS;
 use crate::model::{AllocId, Asker, NodeHeader, NodeName, Platform, Resources};

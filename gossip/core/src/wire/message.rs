@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Record;
 use super::codec::{self, DecodeError};
 use super::version::WireVersion;
-use crate::face::{Frame, FrameClass};
+use crate::contract::{Frame, FrameClass};
 use crate::hlc::Hlc;
 use crate::id::Generation;
 use crate::limits::MAX_FRAME;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use dunlin_gossip::face::{FrameClass, LinkId, PeerChange};
+use dunlin_gossip::contract::{FrameClass, LinkId, PeerChange};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;

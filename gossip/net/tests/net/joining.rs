@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::flock::{DEADLINE, Node, admitted, enrol, flock, founder, loopback, start, two};
-use dunlin_gossip::face::PeerChange;
+use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
 use dunlin_gossip::time::Wall;

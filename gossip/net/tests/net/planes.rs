@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 use std::time::Instant;
 
 use crate::flock::{DEADLINE, admitted, enrol, flock, founder, loopback, start, two};
-use dunlin_gossip::face::{FrameClass, PeerChange};
+use dunlin_gossip::contract::{FrameClass, PeerChange};
 use dunlin_gossip::limits::{MAX_FRAME, MAX_PACKET};
 use dunlin_net::{Asking, NetError, NetEvent, NodeKeys, Twin};
 use dunlin_test_host::wait::until_true;

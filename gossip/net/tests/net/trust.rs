@@ -62,7 +62,7 @@ async fn a_link_and_a_request_outlive_a_renewal() {
         assert_ne!(renewed.certificate, node.credentials.certificate);
         change(node, renewed);
     }
-    a.net.send_frame(link, Arc::from(&b"still here"[..]), dunlin_gossip::face::FrameClass::Push);
+    a.net.send_frame(link, Arc::from(&b"still here"[..]), dunlin_gossip::contract::FrameClass::Push);
     assert_eq!(b.frame().await, b"still here");
     send.write_all(b"?").await.unwrap();
     send.shutdown().await.unwrap();
@@ -156,7 +156,7 @@ async fn a_removed_node_gets_no_authority() {
     // It asks while it is a member, and is removed before the answer.
     let (handed, ()) = tokio::join!(b.net.ask_for_authority(a.id()), async {
         let asked = a.until("Handover", |e| if let NetEvent::Handover(asked) = e { Some(asked) } else { None }).await;
-        a.net.peer(&dunlin_gossip::face::PeerChange::Removed { node: b.keys.id() });
+        a.net.peer(&dunlin_gossip::contract::PeerChange::Removed { node: b.keys.id() });
         asked.answer(Vec::new());
     });
     assert!(handed.is_err());

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_core::face::{DeployOptions, Problem, ProblemKind, Reply, Request};
+use dunlin_core::contract::{DeployOptions, Problem, ProblemKind, Reply, Request};
 use dunlin_core::images::Pinning;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedRow, Rostered};
@@ -19,9 +19,9 @@ use dunlin_names::Zone;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::queue::CallQueue;
-use crate::commands::Wanted;
-use crate::doctor::Examined;
-use crate::seeds::Searchers;
+use crate::api::exec_events::Wanted;
+use crate::identity::seeds::Searchers;
+use crate::status::doctor::Examined;
 
 /// Calls that wait for the loop.
 pub(crate) const QUEUE: usize = 256;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::face::{Ack, DeployOptions, Problem, ProblemKind, Request};
+use dunlin_core::contract::{Ack, DeployOptions, Problem, ProblemKind, Request};
 use dunlin_core::storage::{Decided, Deploy, FoundHome, Survey};
 use dunlin_gossip::model::Asker;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

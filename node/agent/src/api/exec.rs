@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Buf as _;
-use dunlin_core::face::{Problem, ProblemKind};
+use dunlin_core::contract::{Problem, ProblemKind};
 use dunlin_gossip::model::Asker;
 use futures_util::StreamExt as _;
 use futures_util::stream;
@@ -13,8 +13,8 @@ use hyper::body::Body;
 use super::Context;
 use super::routes::{Answer, BODY, by_name, endless, parse, problem, reader};
 use super::session::ExecBody;
-use crate::commands::Wanted;
-use crate::relay::{self, Words};
+use crate::api::exec_events::Wanted;
+use crate::api::relay::{self, Words};
 
 /// The longest first line of a body. It goes to another node in the header of a request, which may have 64 KiB.
 const MAX_COMMAND: usize = 48 * 1024;

@@ -1,13 +1,14 @@
 //! Who runs a command in which replica (`dunlin exec`): an event of the node that was asked, and of that which runs it.
 
-use dunlin_core::face::{Event, EventKind, Problem, ProblemKind};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_core::contract::{Event, EventKind, Problem, ProblemKind};
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker};
 
+use crate::api::read;
 use crate::api::session::ExecBody;
+use crate::host::clock;
 use crate::run::Agent;
-use crate::{clock, read};
 
 /// Of a program's name so much is told.
 const MAX_PROGRAM: usize = 63;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::face::{Problem, ProblemKind, Request};
+use dunlin_core::contract::{Problem, ProblemKind, Request};
 use dunlin_gossip::model::{Asker, ServiceKey, ServiceName};
 
 use super::Context;

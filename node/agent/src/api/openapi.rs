@@ -12,8 +12,8 @@ use super::call::Listing;
 use super::session::ExecBody;
 use super::table::{ID, ROUTES, Route};
 use super::types::{self, ErrorBody, EventRow, WrittenBody};
-use crate::names;
-use crate::sight::Sight;
+use crate::dns;
+use crate::status::snapshot::Sight;
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
@@ -62,7 +62,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::List(Listing::Volumes) => answers::<Vec<query::VolumeRow>>(),
         Route::List(Listing::Metrics) => (None, Content::Text("text/plain")),
         Route::Doctor => answers::<Vec<types::CheckRow>>(),
-        Route::ResolveName => answers::<names::Explained>(),
+        Route::ResolveName => answers::<dns::Explained>(),
         Route::Zone => (None, Content::Text("text/dns")),
         Route::Events => (None, Content::Events),
         Route::Logs => (None, Content::Bytes("The replica's output and errors, unchanged")),

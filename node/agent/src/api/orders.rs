@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::{OrderEdit, Problem, ProblemKind, Request};
+use dunlin_core::contract::{OrderEdit, Problem, ProblemKind, Request};
 use dunlin_gossip::model::{Asker, Taint, TaintEffect};
 use hyper::StatusCode;
 
@@ -71,7 +71,7 @@ fn taken_back(text: &str) -> Result<(String, Option<TaintEffect>), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_core::face::Ack;
+    use dunlin_core::contract::Ack;
 
     fn read(order: OrderWord, deadline_ms: Option<u64>, set: &[&str], remove: &[&str]) -> Result<OrderEdit, String> {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect();

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use dunlin_core::Node;
-use dunlin_core::face::{Problem, ProblemKind};
+use dunlin_core::contract::{Problem, ProblemKind};
 use dunlin_core::query::{self, ask, trust::Rostered};
 use dunlin_core::storage::Cluster;
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::wire::RecordId;
@@ -14,8 +14,8 @@ use serde::Serialize;
 
 use crate::api::call::{Listing, Located, MeantNode, Namesakes, OutputOf, Question};
 use crate::api::queue::Rows;
-use crate::metrics;
 use crate::run::Agent;
+use crate::status::metrics;
 
 /// The shortest beginning of an id that is taken for one.
 const SHORTEST_ID: usize = 4;

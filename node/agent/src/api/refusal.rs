@@ -1,6 +1,6 @@
 //! The answers to requests that fail: a status and the error document `{error, kind, remedy}`.
 
-use dunlin_core::face::{Problem, ProblemKind};
+use dunlin_core::contract::{Problem, ProblemKind};
 use hyper::{Method, StatusCode, header};
 
 use super::routes::{Answer, document, problem};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_core::face::{Problem, ProblemKind};
+use dunlin_core::contract::{Problem, ProblemKind};
 use dunlin_core::images::{Lookup, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker, VolumeName};
@@ -25,8 +25,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::call::Located;
+use crate::api::exec_events::Wanted;
 use crate::api::session::ExecBody;
-use crate::commands::Wanted;
 use crate::driver::{Drivers, LOOKUP};
 use crate::storage::survey;
 

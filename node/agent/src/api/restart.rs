@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::face::{Problem, Request};
+use dunlin_core::contract::{Problem, Request};
 use dunlin_gossip::model::Asker;
 use hyper::StatusCode;
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_core::face::{Problem, ProblemKind, Reply, Request, RolloutOrder, Written};
-use dunlin_core::never::unanswered_stack;
+use dunlin_core::contract::{Problem, ProblemKind, Reply, Request, RolloutOrder, Written};
+use dunlin_core::requests::contradictions::unanswered_stack;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker, StackName, Token, TokenId};
@@ -27,11 +27,11 @@ use tokio::sync::broadcast::error::RecvError;
 use super::call::{Listing, OutputOf, Question};
 use super::deploy;
 use super::exec;
+use super::one_service;
 use super::openapi;
 use super::orders;
 use super::refusal::{refuse, refuse_unknown};
 use super::restart;
-use super::single;
 use super::table::Route;
 use super::trust;
 use super::types::{
@@ -40,12 +40,14 @@ use super::types::{
 };
 use super::volumes;
 use super::{Context, MAX_READERS};
-use crate::doctor::{self, Examined};
-use crate::names::RESOLV_CONF;
-use crate::read;
-use crate::relay::{self, Part, Trips};
-use crate::resolvers;
-use crate::{addresses, clock, setup};
+use crate::api::read;
+use crate::api::relay::{self, Part, Trips};
+use crate::dns::RESOLV_CONF;
+use crate::dns::resolvers;
+use crate::host::addresses;
+use crate::host::clock;
+use crate::identity::setup;
+use crate::status::doctor::{self, Examined};
 
 /// Largest body of a request.
 const MAX_BODY: usize = 8 << 20;
@@ -94,8 +96,8 @@ where
             Route::Plan => deploy::plan(&context, parse(&collect(body).await?)?).await,
             Route::WhatIf => what_if(&context, &collect(body).await?).await,
             Route::Deploy => deploy::deploy(&context, &by, parse(&collect(body).await?)?).await,
-            Route::Add => single::add(&context, &by, parse(&collect(body).await?)?).await,
-            Route::Drop => single::drop(&context, &by, parse(&collect(body).await?)?).await,
+            Route::Add => one_service::add(&context, &by, parse(&collect(body).await?)?).await,
+            Route::Drop => one_service::drop(&context, &by, parse(&collect(body).await?)?).await,
             Route::Scale => scale(&context, &by, &collect(body).await?).await,
             Route::Restart => restart::restart(&context, &by, parse(&collect(body).await?)?).await,
             Route::Rollout => rollout(&context, &by, &collect(body).await?).await,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::{Problem, ProblemKind, Request};
+use dunlin_core::contract::{Problem, ProblemKind, Request};
 use dunlin_core::query::trust::{AdmittedRow, token_text};
 use dunlin_gossip::model::{Asker, TokenId};
 use hyper::StatusCode;

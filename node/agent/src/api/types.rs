@@ -7,7 +7,7 @@ mod event;
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Ack, DeployOptions, ProblemKind};
+use dunlin_core::contract::{Ack, DeployOptions, ProblemKind};
 use dunlin_core::images::PullPolicy;
 use dunlin_core::query::ModelObject;
 use dunlin_core::query::ask::Change;

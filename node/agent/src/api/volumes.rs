@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::face::{Ack, Problem, ProblemKind, Request};
+use dunlin_core::contract::{Ack, Problem, ProblemKind, Request};
 use dunlin_core::storage::{Inquiry, Occasion, check_home, normalize};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Asker, VolumeName};
@@ -11,7 +11,7 @@ use hyper::StatusCode;
 
 use super::Context;
 use super::routes::{Answer, by_name, decode, json, keep, within, written};
-use crate::relay;
+use crate::api::relay;
 use crate::storage::survey;
 
 /// For the write that says so.

@@ -1,5 +1,8 @@
 //! From the core's statements about names to this node's DNS server.
 
+pub(crate) mod listen_addresses;
+pub mod resolvers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -16,12 +19,11 @@ use dunlin_names::{Instance, NameChange, Pending, Standing, Zone};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::clock;
 use crate::host;
-use crate::keep::mounts;
-use crate::listens;
-use crate::resolvers::{self, Resolvers, WorkloadDns};
+use crate::host::clock;
+use crate::keeper::mounts;
 use crate::settings::{DNS, Settings};
+use resolvers::{Resolvers, WorkloadDns};
 
 /// What this host asks for names.
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -86,7 +88,7 @@ impl Names {
         if let WorkloadDns::At(ip) = settings.workload_dns {
             listen.push(SocketAddr::new(ip, resolvers::PORT));
         }
-        let mut config = DnsConfig::new(listens::apart(listen), &settings.domain, &cluster.to_string(), seed);
+        let mut config = DnsConfig::new(listen_addresses::apart(listen), &settings.domain, &cluster.to_string(), seed);
         config.here = Some(me);
         config.knows_zone = false;
         config.clients = Arc::clone(resolvers.clients());
@@ -166,7 +168,7 @@ impl Names {
     /// Listens on port 53 there, if it does not yet.
     fn listen(&mut self, ip: IpAddr) -> Result<(), DnsError> {
         let at = SocketAddr::new(ip, resolvers::PORT);
-        if listens::covers(self.server.addresses(), at) { Ok(()) } else { self.server.listen(at) }
+        if listen_addresses::covers(self.server.addresses(), at) { Ok(()) } else { self.server.listen(at) }
     }
 
     /// Containers ask here.
@@ -238,7 +240,8 @@ impl Names {
     /// where they were seen to answer.
     fn answering(&self) -> BTreeSet<IpAddr> {
         let zone = self.server.zone();
-        let listens = |ip: &IpAddr| listens::covers(self.server.addresses(), SocketAddr::new(*ip, resolvers::PORT));
+        let listens =
+            |ip: &IpAddr| listen_addresses::covers(self.server.addresses(), SocketAddr::new(*ip, resolvers::PORT));
         zone.own().filter(listens).chain(self.resolvers.answering()).collect()
     }
 
@@ -281,7 +284,7 @@ impl Names {
             service: meant.as_ref().map(|(service, stack)| format!("{stack}/{service}")),
             instances: meant.map(|(service, stack)| query::named(node, &service, &stack, left_out)).unwrap_or_default(),
         };
-        crate::read::json(&explained)
+        crate::api::read::json(&explained)
     }
 
     pub(crate) async fn stop(self) {

@@ -2,7 +2,7 @@
 //! that an agent's restart costs no answer.
 //!
 //! Containers get both with the search path of their stack, and so do processes of the host where they can see a `resolv.conf`
-//! of their own (`keep::mounts`). Elsewhere these ask what the host asks, and get the search path through their
+//! of their own (`keeper::mounts`). Elsewhere these ask what the host asks, and get the search path through their
 //! environment if that knows this cluster's names. Whoever has a file of our making hears of another node that answers later.
 //!
 //! Never: a server that was not seen to answer for this cluster, nor one in place of the engine's own if there is none of ours.
@@ -23,12 +23,12 @@ use nix::net::if_::if_nametoindex;
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::{sleep, timeout};
 
-use dunlin_core::face::StartSpec;
+use dunlin_core::contract::StartSpec;
 
 use crate::api::call::Door;
-use crate::doctor::{Serves, ask_for_cluster};
-use crate::listens;
-use crate::names::host_conf;
+use crate::dns::host_conf;
+use crate::dns::listen_addresses;
+use crate::status::doctor::{Serves, ask_for_cluster};
 
 /// What clients of `resolv.conf` ask: it has no way to say another.
 pub(crate) const PORT: u16 = 53;
@@ -199,7 +199,8 @@ impl Resolvers {
     /// What the host's `resolv.conf` says, and whether the first server there has told this cluster's name.
     fn saw_host(&self, text: &str, answers: bool) {
         let mut found = self.found();
-        let knows_us = servers(text).first().is_some_and(|first| answers || listens::is_ours(&found.listens, *first));
+        let knows_us =
+            servers(text).first().is_some_and(|first| answers || listen_addresses::is_ours(&found.listens, *first));
         found.host = knows_us.then(|| search(text));
     }
 

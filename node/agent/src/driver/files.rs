@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::AllocId;
 
-use crate::keep::record::{self, KeepSpec, SPEC};
+use crate::keeper::record::{self, KeepSpec, SPEC};
 
 /// Logs of so many forgotten allocations are kept; the oldest go first. So do containers that ended for good.
 pub(super) const KEPT_LOGS: usize = 64;
@@ -69,12 +69,12 @@ impl Place {
         self.alloc(alloc).join("work")
     }
 
-    /// The folder of the writable copies of files that travel ([`super::copies`]).
+    /// The folder of the writable copies of files that travel ([`super::container::copies`]).
     pub(super) fn copies(&self) -> PathBuf {
         self.root.with_file_name("files")
     }
 
-    /// The folder of the notes on data that is arriving ([`super::arrivals`]).
+    /// The folder of the notes on data that is arriving ([`super::container::arrivals`]).
     pub(super) fn arriving(&self) -> PathBuf {
         self.root.with_file_name("arriving")
     }

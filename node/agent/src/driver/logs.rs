@@ -10,8 +10,8 @@ use bytes::Bytes;
 use dunlin_gossip::model::AllocId;
 use tokio::sync::mpsc;
 
-use super::place::Place;
-use crate::keep::rotated;
+use super::files::Place;
+use crate::keeper::rotated;
 
 /// Read at a time.
 const CHUNK: usize = 32 * 1024;

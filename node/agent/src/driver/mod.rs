@@ -2,44 +2,23 @@
 //! ([`DriverCommand`] in, [`DriverEvent`] out).
 //!
 //! [`Drivers`] hands each command to its allocation's own task; no command waits for another allocation's. Processes run
-//! under keepers ([`crate::keep`], [`exec`](self)), containers under an engine. Everything that runs belongs to one node
+//! under keepers ([`crate::keeper`], [`process`]), containers under an engine. Everything that runs belongs to one node
 //! of one cluster and says so (in its specification, its labels, its control group): nothing else is ever touched.
 //!
 //! Never here: decisions. What to restart, when, with which back-off, and what a failed probe means is the core's.
 
-mod adopt;
-mod arrivals;
-mod books;
-mod bridge;
 pub(crate) mod cgroup;
 mod container;
-mod copies;
-mod dns;
-mod docker;
-mod exec;
-mod given;
-mod guard;
-mod hooks;
-mod inside;
-mod link;
-mod logging;
+mod files;
 mod logs;
-mod options;
-mod peers;
-mod place;
 mod ports;
 mod probe;
+mod process;
 pub(crate) mod quit;
-mod report;
-mod resolv;
-mod runner;
-mod saved;
 mod session;
-mod shipments;
 mod signal;
-mod terminal;
+mod tasks;
 mod usage;
-mod volumes;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -49,30 +28,30 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, StartSpec, Trial};
-use dunlin_core::majority::terms::LEASE;
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, ProbeOutcome, StartSpec, Trial};
+use dunlin_core::lease::terms::LEASE;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, DriverKind, Probe, StopPolicy};
 use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use adopt::find_containers;
-use books::{Books, New};
-use container::Container;
-use docker::Engine;
-pub(crate) use docker::LOOKUP;
-use exec::Exec;
-use guard::Guards;
-use place::Place;
+use container::adopt::find_containers;
+use container::engine::Engine;
+pub(crate) use container::engine::LOOKUP;
+use container::guard::Guards;
+use container::task::Container;
+use files::Place;
 pub use ports::PublishOn;
 pub(crate) use ports::{Publisher, listened_at};
-use runner::{Runner, Taken};
+use process::Exec;
+use process::runner::{Runner, Taken};
+use tasks::{Books, New};
 use usage::Meter;
 
-use crate::gpus::Gpu;
-use crate::keep::mounts;
-use crate::resolvers::Resolvers;
+use crate::dns::resolvers::Resolvers;
+use crate::host::gpus::Gpu;
+use crate::keeper::mounts;
 
 /// Commands that probe at a time; more wait for their turn. The other kinds are but a socket each.
 const MAX_PROBES: usize = 64;
@@ -161,7 +140,7 @@ impl Drivers {
     /// # Errors
     /// If the directory for the allocations' files cannot be made.
     pub async fn start(config: DriversConfig, events: mpsc::Sender<DriverEvent>) -> io::Result<Self> {
-        Self::start_with_engine(config, docker::host_from_environment(), events).await
+        Self::start_with_engine(config, container::engine::host_from_environment(), events).await
     }
 
     /// The same with the container engine at this address (`unix:///path`), whatever `DOCKER_HOST` says.
@@ -271,7 +250,7 @@ impl Drivers {
                 Some(DriverKind::Docker) => {
                     let goes_on =
                         move || follow && drivers.upgrade().is_some_and(|shared| !shared.books().is_over(alloc));
-                    container::send(engine, alloc, goes_on, tail, to).await;
+                    container::task::send(engine, alloc, goes_on, tail, to).await;
                 }
                 Some(DriverKind::Exec) | None => logs::send(place, alloc, follow, tail, to).await,
             }
@@ -312,7 +291,7 @@ async fn attend(drivers: Weak<Shared>) {
         }
         drop(shared);
         tokio::time::sleep(LOOK_FOR_ENGINE).await;
-        engine.look(docker::PING).await;
+        engine.look(container::engine::PING).await;
     }
 }
 
@@ -368,7 +347,7 @@ impl Shared {
     async fn take_over(
         self: &Arc<Self>,
         processes: Vec<Taken>,
-        containers: Vec<docker::Found>,
+        containers: Vec<container::engine::Found>,
         until: tokio::time::Instant,
     ) {
         let mut adopted = Vec::new();

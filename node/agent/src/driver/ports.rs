@@ -9,7 +9,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::LazyLock;
 
-use dunlin_core::face::{AddressReport, DriverEvent, StartFailure, StartSpec};
+use dunlin_core::contract::{AddressReport, DriverEvent, StartFailure, StartSpec};
 use dunlin_dns::Network;
 use dunlin_gossip::model::{Protocol, PublishedPort, Reach};
 

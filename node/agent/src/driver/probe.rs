@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use dunlin_core::face::ProbeOutcome;
+use dunlin_core::contract::ProbeOutcome;
 use dunlin_gossip::model::{Probe, PublishedPort, Reach};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
@@ -19,9 +19,9 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::place::Found;
-use crate::keep::reap::signal_group;
-use crate::open_files;
+use super::files::Found;
+use crate::host::open_files;
+use crate::keeper::reap::signal_group;
 
 /// A status line is shorter than this.
 const MAX_STATUS_LINE: usize = 1024;

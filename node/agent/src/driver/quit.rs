@@ -17,13 +17,13 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::PublishOn;
-use super::docker::{self, Engine, State};
-use super::link::{Link, try_lock};
-use super::place::{Found, Place};
+use super::container::engine::{self, Engine, State};
+use super::files::{Found, Place};
+use super::process::link::{Link, try_lock};
+use crate::dns::resolvers::Resolvers;
 use crate::host;
-use crate::keep::proto::{Ask, Say};
-use crate::keep::record::KeepSpec;
-use crate::resolvers::Resolvers;
+use crate::keeper::proto::{Ask, Say};
+use crate::keeper::record::KeepSpec;
 
 /// A keeper that lives can be reached within this: it may be just about to listen.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub(crate) async fn end_all(data: &Path, cluster: ClusterId, node: NodeId, resol
             return;
         }
     };
-    let host = docker::host_from_environment();
+    let host = engine::host_from_environment();
     let engine = Engine::new(cluster, node, host, Vec::new(), resolvers, place.clone(), PublishOn::default());
     tokio::join!(stop_all(&place, "its node runs elsewhere, too"), end_containers(&engine, twin));
 }
@@ -104,7 +104,7 @@ async fn keeper_in(dir: &Path) -> Option<Link> {
 }
 
 async fn end_containers(engine: &Engine, twin: IpAddr) {
-    if host::has_address(twin) || !engine.look(docker::PING).await {
+    if host::has_address(twin) || !engine.look(engine::PING).await {
         return;
     }
     match engine.list(None).await {
@@ -116,7 +116,7 @@ async fn end_containers(engine: &Engine, twin: IpAddr) {
     }
 }
 
-async fn end_container(engine: &Engine, docker::Found { id, data, .. }: &docker::Found) {
+async fn end_container(engine: &Engine, engine::Found { id, data, .. }: &engine::Found) {
     if data != engine.place.data() {
         tracing::warn!(container = id, "it runs on: an earlier build made it, or an agent on another data directory");
         return;
@@ -138,7 +138,7 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
-    use crate::keep::record::CONTROL;
+    use crate::keeper::record::CONTROL;
 
     #[tokio::test]
     async fn a_copied_directory_leads_to_no_keeper() {

@@ -2,7 +2,7 @@
 //!
 //! Beside a process one runs as if the process had started it: with its environment, directory, mounts and user, and in
 //! its control groups, whose limits hold for it and which end it with the replica, or with the replica's lease. In a
-//! container it is the engine's to run ([`inside`](super::inside)).
+//! container it is the engine's to run ([`exec`](super::container::exec)).
 //!
 //! Never here: a wait of the agent's loop, or anything that outlives the agent. A command ends with it.
 
@@ -31,14 +31,14 @@ use tokio::time::{interval, sleep, timeout};
 
 use super::Drivers;
 use super::cgroup::Entrance;
-use super::place::{Found, Place};
+use super::files::{Found, Place};
 use super::probe::{self, Group};
-use super::runner::blocking;
-use super::terminal::{self, Ends};
+use super::process::runner::blocking;
+use super::process::terminal::{self, Ends};
 use crate::api::session::{ExecBody, Frame, Size};
-use crate::keep::reap::signal_group;
-use crate::keep::record::{self, Identity, STARTED, Started};
-use crate::keep::{RunAs, mounts};
+use crate::keeper::reap::signal_group;
+use crate::keeper::record::{self, Identity, STARTED, Started};
+use crate::keeper::{RunAs, mounts};
 
 /// Commands of clients that run on a node at a time; the next one is refused.
 pub(super) const MAX_SESSIONS: usize = 64;
@@ -357,7 +357,7 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
-    use crate::keep::record::{KeepSpec, ProcStat, SPEC};
+    use crate::keeper::record::{KeepSpec, ProcStat, SPEC};
 
     #[tokio::test]
     async fn who_has_ended_keeps_its_number_until_it_is_reaped() {

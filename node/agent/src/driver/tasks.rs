@@ -10,7 +10,7 @@ use dunlin_gossip::model::{AllocId, DriverKind, Workload};
 use tokio::sync::mpsc;
 
 use super::Order;
-use super::place::KEPT_LOGS;
+use super::files::KEPT_LOGS;
 
 /// How to reach an allocation's task.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use dunlin_core::face::{Exit, StartFailure};
+use dunlin_core::contract::{Exit, StartFailure};
 use dunlin_gossip::model::{Image, ReplicaKey, Resources, ServiceKey, ServiceName, Slot, StackName, Workload};
 use dunlin_test_host::wait::until_true;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
-use crate::keep::record::{self, KeepSpec, SPEC};
+use crate::keeper::record::{self, KeepSpec, SPEC};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const NODE: NodeId = NodeId([2; 16]);

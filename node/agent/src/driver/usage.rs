@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use dunlin_gossip::model::{AllocId, Resources};
 
-use super::place::Place;
-use crate::keep::record::{self, STARTED, Started};
+use super::files::Place;
+use crate::keeper::record::{self, STARTED, Started};
 
 /// The kernel's ticks in times of processes: part of its interface, the same on every Linux.
 const TICKS_PER_SECOND: u64 = 100;

@@ -5,16 +5,18 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::AddressReport;
+use dunlin_core::contract::AddressReport;
 use dunlin_gossip::model::{HeaderLater, Tail};
 use dunlin_net::Net;
 use tokio::time::sleep;
 
 use crate::api::types::{CheckRow, Verdict};
 use crate::driver::{Drivers, Publisher, listened_at};
+use crate::host;
+use crate::identity::setup;
 use crate::settings::Settings;
 use crate::start::AgentError;
-use crate::{doctor, host, setup};
+use crate::status::doctor;
 
 /// How often the host's addresses are read.
 const LOOK: Duration = Duration::from_secs(2);

@@ -2,6 +2,11 @@
 //!
 //! A container's limits count, not the machine behind it: a node that promises what its cgroup will not give overcommits.
 
+pub(crate) mod addresses;
+pub mod clock;
+pub mod gpus;
+pub(crate) mod open_files;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

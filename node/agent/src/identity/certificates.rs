@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_core::Node;
-use dunlin_core::face::{EventKind, Input, Problem, ProblemKind};
-use dunlin_gossip::face::{GossipInput, NoticeLevel};
+use dunlin_core::contract::{EventKind, Input, Problem, ProblemKind};
+use dunlin_gossip::contract::{GossipInput, NoticeLevel};
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{CertificateInfo, NodeHeader};
 use dunlin_gossip::renewal::{self, Own, Step};
@@ -21,10 +21,10 @@ use dunlin_net::{Authority, Credentials, Handed, HandoverAsked, KeyError, Net, N
 use tokio::sync::mpsc;
 
 use crate::api::call::Rotated;
-use crate::clock;
+use crate::host::clock;
+use crate::identity::setup::{Membership, SetupError};
 use crate::run::Agent;
 use crate::settings::Settings;
-use crate::setup::{Membership, SetupError};
 
 /// Between two questions to the same member.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
@@ -234,7 +234,7 @@ impl Agent {
         self.handle(Input::Gossip(GossipInput::Facts(facts)));
         match self.custody.take(handed) {
             Ok(true) => {
-                let by = crate::read::name(&self.node, handed.by);
+                let by = crate::api::read::name(&self.node, handed.by);
                 let text = format!("the authority in force was taken over from {by}");
                 self.credentials_changed(NoticeLevel::Warn, text);
                 self.look_after_certificates();

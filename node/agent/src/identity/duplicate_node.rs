@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_gossip::face::PeerChange;
+use dunlin_gossip::contract::PeerChange;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeHeader, RosterEntry};
 use dunlin_gossip::state::State;
@@ -24,8 +24,8 @@ use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{Class, Kind, RecordId};
 use dunlin_net::{Asking, Credentials, Net, NodeKeys, Twin};
 
+use crate::dns::resolvers::Resolvers;
 use crate::driver::quit;
-use crate::resolvers::Resolvers;
 use crate::run::Asked;
 use crate::settings::Settings;
 use crate::start::AgentError;

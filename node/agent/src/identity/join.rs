@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::{Problem, ProblemKind, Reply, Request};
+use dunlin_core::contract::{Problem, ProblemKind, Reply, Request};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;

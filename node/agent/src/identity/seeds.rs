@@ -11,8 +11,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::engine::Gossip;
-use dunlin_gossip::face::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::state::State;
@@ -121,7 +121,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use dunlin_gossip::face::PeerChange;
+    use dunlin_gossip::contract::PeerChange;
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation};
     use dunlin_gossip::model::{NodeName, RosterEntry};
@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
     use crate::api::call::Call;
-    use crate::twins::tests::header;
+    use crate::identity::duplicate_node::tests::header;
 
     const PATIENCE: Duration = Duration::from_secs(20);
 

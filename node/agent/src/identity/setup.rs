@@ -18,10 +18,10 @@ use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
 use dunlin_net::{Credentials, JoinError, JoinToken, KeyError, NodeKeys, TokenError};
 use tokio::time::{Instant, timeout};
 
-use crate::clock;
 use crate::disk::{self, DiskError};
 use crate::host;
-use crate::lock::{DataLock, LockError};
+use crate::host::clock;
+use crate::identity::lock::{DataLock, LockError};
 use crate::settings::Settings;
 
 /// How long to knock at seeds that do not answer; a host's services start in any order.

@@ -13,7 +13,7 @@ use nix::unistd::setsid;
 use super::RunAs;
 use super::record::KeepSpec;
 use crate::driver::cgroup::Entrance;
-use crate::open_files;
+use crate::host::open_files;
 
 /// Starts the workload in a session of its own; its output and errors share one pipe, so that their order stays.
 pub(super) fn launch(spec: &mut KeepSpec) -> Result<(u32, PipeReader), String> {

@@ -64,7 +64,7 @@ impl Executioner {
 
 /// Nanoseconds of `CLOCK_BOOTTIME`.
 pub(super) fn now() -> u64 {
-    crate::clock::now().as_nanos()
+    crate::host::clock::now().as_nanos()
 }
 
 /// Until the lease is over, however often it is made longer meanwhile.

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::log::LogWriter;
 use super::record::{self, STARTED, Started};
 use super::run::block_signals;
-use crate::names::RESOLV_CONF;
+use crate::dns::RESOLV_CONF;
 
 /// Name of the file in an attempt's directory. Where there is none, the workload sees the host's.
 pub(crate) const OWN: &str = "resolv.conf";

@@ -7,7 +7,7 @@
 
 use std::marker::PhantomData;
 
-use dunlin_core::face::Exit;
+use dunlin_core::contract::Exit;
 
 /// The version that this release speaks.
 pub(crate) const VERSION: u8 = 1;

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use dunlin_core::face::Exit;
+use dunlin_core::contract::Exit;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_core::face::Event;
-use dunlin_gossip::face::{FrameClass, LinkId, MemberState};
+use dunlin_core::contract::Event;
+use dunlin_gossip::contract::{FrameClass, LinkId, MemberState};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::frame_class;
@@ -160,8 +160,8 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_core::face::EventKind;
-    use dunlin_gossip::face::{MemberReason, NoticeLevel};
+    use dunlin_core::contract::EventKind;
+    use dunlin_gossip::contract::{MemberReason, NoticeLevel};
 
     use super::*;
 

@@ -9,14 +9,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dunlin_core::query::{self, AllocationRow, NodeRow};
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::time::Instant;
 
 use crate::api::types::{CheckRow, Verdict};
-use crate::clock;
 use crate::host;
+use crate::host::clock;
 use crate::run::Agent;
-use crate::sight::Sight;
+use crate::status::snapshot::Sight;
 
 pub(crate) use space::add_free_space;
 pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};

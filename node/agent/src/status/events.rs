@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use dunlin_core::face::Event;
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_core::contract::Event;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::id::NodeId;
 use tokio::sync::broadcast;
 
@@ -69,7 +69,7 @@ impl EventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_core::face::EventKind;
+    use dunlin_core::contract::EventKind;
     use dunlin_gossip::time::Wall;
 
     #[test]

@@ -5,10 +5,10 @@
 use std::fmt::Write as _;
 
 use dunlin_dns::{AnswerTimes, DnsAnswers};
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 
-use crate::sight::{PeerSight, Sight};
-use crate::watch::Flow;
+use crate::status::counters::Flow;
+use crate::status::snapshot::{PeerSight, Sight};
 
 /// Grows only, or not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -191,7 +191,7 @@ fn names(family: &str, dns: &DnsAnswers) -> Option<Vec<Sample>> {
 
 /// What moved, and what waits.
 fn moved(family: &str, s: &Sight) -> Option<Vec<Sample>> {
-    let udp = |what: fn(&crate::sight::Counted) -> [u64; 2]| {
+    let udp = |what: fn(&crate::status::snapshot::Counted) -> [u64; 2]| {
         let both = [("packets", &s.network_packets), ("quic", &s.network_quic)];
         both.into_iter().flat_map(|(kind, counted)| both_ways(kind, what(counted))).collect()
     };
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented_and_nothing_else_is() {
-        let page = include_str!("../../../docs/src/reference/metrics.md");
+        let page = include_str!("../../../../docs/src/reference/metrics.md");
         let documented: BTreeSet<&str> =
             page.split('`').skip(1).step_by(2).filter(|word| word.starts_with("dunlin_")).collect();
         let served: BTreeSet<&str> = FAMILIES.iter().map(|(name, ..)| *name).collect();

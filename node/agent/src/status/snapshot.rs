@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 
 use dunlin_core::query::{self, StatusRow};
 use dunlin_dns::DnsAnswers;
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::Phase;
 use dunlin_net::{NetStats, Traffic};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::clock;
+use crate::host::clock;
 use crate::run::Agent;
-use crate::watch::{Flows, Turns};
+use crate::status::counters::{Flows, Turns};
 
 /// How this agent is.
 #[derive(Serialize, JsonSchema)]
@@ -200,7 +200,7 @@ impl Agent {
         let own = credentials.info();
         let headers = self.node.view().nodes().iter().filter_map(|(_, known)| known.header.as_deref());
         Trust {
-            authority: crate::custody::fingerprint(&credentials),
+            authority: crate::identity::certificates::fingerprint(&credentials),
             authorities: 1 + credentials.previous.len(),
             moved: headers.filter(|header| header.certificate.shows == own.holds).count(),
             certificate_until_ms: own.until.0,
@@ -295,7 +295,7 @@ impl Agent {
             writes_refused: fast.refused,
             refused_of_late: fast.refused_of_late,
             held_back: fast.held_back,
-            held_back_of: fast.origin.map(|origin| crate::read::name(&self.node, origin)),
+            held_back_of: fast.origin.map(|origin| crate::api::read::name(&self.node, origin)),
             dropped: DroppedFrames { control, push, sync },
         }
     }
@@ -317,7 +317,7 @@ impl Agent {
             let seen = self.watch.peers.get(&id).copied().unwrap_or_default();
             let header = self.node.view().nodes().get(&id).and_then(|known| known.header.as_deref());
             PeerSight {
-                node: crate::read::name(&self.node, id),
+                node: crate::api::read::name(&self.node, id),
                 id: id.to_string(),
                 state,
                 since_ms: seen.changed.map(|(at, _)| at.0),

@@ -12,7 +12,7 @@ use dunlin_core::storage::{Finding, Kind};
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{EntryKind, FileBytes, FileTree, TreeEntry};
 
-use crate::keep::record;
+use crate::keeper::record;
 
 /// Files that only keep an empty folder in a repository.
 const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];

@@ -3,3 +3,4 @@
 
 pub mod disk;
 pub(crate) mod survey;
+pub(crate) mod work_dirs;

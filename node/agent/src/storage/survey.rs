@@ -1,6 +1,6 @@
 //! Asks the nodes which volumes and folders they have, and answers that question for this node.
 //!
-//! After the other agent's consent ([`crate::relay`]) the inquiry goes out as one line of JSON, and the report comes back
+//! After the other agent's consent ([`crate::api::relay`]) the inquiry goes out as one line of JSON, and the report comes back
 //! as JSON up to the end of the stream. An agent of an older version refuses, and counts as silent.
 
 use std::io;
@@ -13,8 +13,8 @@ use futures_util::{StreamExt as _, stream};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::api::relay;
 use crate::driver::Drivers;
-use crate::relay;
 
 /// For the reports of all nodes together. A client gives the agent 15 s beyond the time of its write.
 const PATIENCE: Duration = Duration::from_secs(10);

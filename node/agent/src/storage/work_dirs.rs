@@ -9,8 +9,8 @@ use dunlin_gossip::model::{ReplicaKey, Slot};
 use tokio::time::timeout;
 
 use crate::api::call::Door;
+use crate::api::read;
 use crate::driver::Drivers;
-use crate::read;
 
 /// Longest pause between two sweeps. A replica can become ready elsewhere long after it has stopped here.
 const SWEEP: Duration = Duration::from_secs(60);

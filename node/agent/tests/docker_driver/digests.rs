@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_core::face::{Exit, StartFailure};
+use dunlin_core::contract::{Exit, StartFailure};
 use dunlin_core::images::{LocalImage, Lookup, Resolved};
 use dunlin_gossip::id::ClusterId;
 use dunlin_gossip::model::{ContainerOption, Workload};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::face::{Adopted, DriverEvent, Exit, StartFailure};
+use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, DriverKind, HostPath, Mount, MountSource, Workload};
 
 use crate::host::{Host, PATIENCE, image};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::{DriverEvent, Exit, ProbeOutcome, StartFailure};
+use dunlin_core::contract::{DriverEvent, Exit, ProbeOutcome, StartFailure};
 
 use crate::host::{Host, PATIENCE, image};
 use crate::way::Way;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
-use dunlin_core::face::Exit;
+use dunlin_core::contract::Exit;
 use dunlin_gossip::model::{ContainerFile, ContainerOption, Content, Workload};
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use dunlin_agent::dns::resolvers::Resolvers;
 use dunlin_agent::driver::{Drivers, DriversConfig};
-use dunlin_agent::resolvers::Resolvers;
-use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, StartSpec, Trial};
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, StartSpec, Trial};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{
     AllocId, DriverKind, Image as ImageSpec, Probe, Protocol, PublishedPort, Reach, ReplicaKey, Resources, ServiceKey,

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use dunlin_core::face::{DriverCommand, DriverEvent, Exit, FetchOutcome, StartFailure};
+use dunlin_core::contract::{DriverCommand, DriverEvent, Exit, FetchOutcome, StartFailure};
 use dunlin_gossip::model::{Image, Workload};
 use dunlin_test_host::engine::docker;
 

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use dunlin_core::face::{DriverCommand, Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{DriverCommand, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{
     AllocId, ContainerOption, Content, CpuScheduling, EngineDevices, Hook, Mount, MountSource, Peer, ServiceName,
     Volume, VolumesFrom, Workload,

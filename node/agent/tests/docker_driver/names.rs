@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dunlin_core::face::{Adopted, Exit};
+use dunlin_core::contract::{Adopted, Exit};
 use dunlin_gossip::model::{ContainerOption, HostPath, Mount, MountSource, Workload};
 use dunlin_test_host::engine::docker;
 use dunlin_test_host::wait::until_true;

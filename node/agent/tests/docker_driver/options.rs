@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Exit, StartFailure};
+use dunlin_core::contract::{Exit, StartFailure};
 use dunlin_gossip::model::{AllocId, ContainerOption, HostDevice, Logging, Ulimit, Workload};
 use dunlin_test_host::engine::docker;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
-use dunlin_core::face::{AddressReport, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{AddressReport, DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, PortHolder};
 use dunlin_test_host::engine::{Clean, docker};
 use dunlin_test_host::wait::until_true;

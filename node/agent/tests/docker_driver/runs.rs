@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, Trial};
+use dunlin_core::contract::{Adopted, DriverCommand, DriverEvent, Exit, ProbeOutcome, StartFailure, Trial};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, PortHolder, Probe, Resources};
 use dunlin_test_host::engine::docker;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dunlin_core::face::{Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_core::storage::{Inquiry, Occasion};
 use dunlin_gossip::model::{
     ContainerOption, EntryKind, FileBytes, FileTree, HostPath, Mount, MountSource, Purpose, Shipment, StackName,

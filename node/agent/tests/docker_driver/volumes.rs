@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dunlin_core::face::{Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{ContainerOption, HostPath, Mount, MountSource, Volume, VolumeName, Workload};
 use dunlin_test_host::engine::docker;
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use dunlin_core::place::{DEVICE_PARTS, rank};
+use dunlin_core::placement::{DEVICE_PARTS, rank};
 use dunlin_gossip::model::Strategy;
-use dunlin_sim::placing::Key;
+use dunlin_sim::bench::placing::Key;
 
 use super::ProjectOptions;
 

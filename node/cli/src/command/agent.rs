@@ -7,11 +7,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use dunlin_agent::dns::resolvers::WorkloadDns;
 use dunlin_agent::driver::PublishOn;
-use dunlin_agent::resolvers::WorkloadDns;
+use dunlin_agent::host;
+use dunlin_agent::host::gpus;
+use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::settings::{PORT, Settings};
-use dunlin_agent::setup::SetupError;
-use dunlin_agent::{gpus, host};
 use dunlin_gossip::model::{DeviceGroup, Further, MAX_DEVICES, Presence, Resources, Supply, Tail, device_kind};
 use dunlin_names::Fqdn;
 use serde::Deserialize;

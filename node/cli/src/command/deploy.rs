@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use dunlin_agent::api::types::{DeployBody, WrittenBody};
 use dunlin_compose::Project;
-use dunlin_core::face::DeployOptions;
+use dunlin_core::contract::DeployOptions;
 
 use super::awaited::Awaited;
 use super::{Done, local_paths, project, secret, write};

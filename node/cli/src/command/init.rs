@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use dunlin_agent::{host, settings, setup};
+use dunlin_agent::identity::setup;
+use dunlin_agent::{host, settings};
 use serde::Serialize;
 
 use super::Done;

@@ -12,7 +12,6 @@ mod events;
 mod exec;
 mod hello;
 mod init;
-mod large_pages;
 mod last_lines;
 mod listing;
 mod local_paths;
@@ -26,14 +25,6 @@ mod rollout;
 mod run;
 mod secret;
 mod sim;
-mod sim_compare;
-mod sim_figures;
-mod sim_flock;
-mod sim_init;
-mod sim_place;
-mod sim_sweep;
-mod sim_trace;
-mod sim_view;
 mod token;
 mod volume;
 mod write;
@@ -89,7 +80,7 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Dns(args) => dns::run(&client, &args),
         Command::Sim(args) => sim::run(&client, &args),
         Command::Hello => hello::run(),
-        Command::Keep { arguments } => Ok(exit(dunlin_agent::keep::main(arguments))),
+        Command::Keep { arguments } => Ok(exit(dunlin_agent::keeper::main(arguments))),
         Command::Completions { shell } => completions::run(shell),
     }
 }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dunlin_agent::api::types::{AddBody, DropBody, WrittenBody};
-use dunlin_core::face::UNNAMED_RUN;
+use dunlin_core::contract::UNNAMED_RUN;
 use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};
 

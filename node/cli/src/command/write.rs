@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::api::types::{DropBody, RemoveBody, ScaleBody, WrittenBody};
-use dunlin_core::face::Ack;
+use dunlin_core::contract::Ack;
 
 use super::{Done, volume};
 use crate::args::{Durability, Rm, Scale};

@@ -176,8 +176,8 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
         pulls: project.pulls,
         policies: project.policies,
         waves: None,
-        options: dunlin_core::face::DeployOptions::default(),
-        ack: dunlin_core::face::Ack::Default,
+        options: dunlin_core::contract::DeployOptions::default(),
+        ack: dunlin_core::contract::Ack::Default,
         timeout_ms: 10_000,
     };
     let start = Instant::now();

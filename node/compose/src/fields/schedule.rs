@@ -2,7 +2,7 @@
 
 use alloc::format;
 
-use dunlin_core::cron;
+use dunlin_core::jobs::cron;
 use dunlin_gossip::model::{Calendar, Cron, Job, Missed, Overlap, ZoneName};
 
 use super::amounts::positive_duration;

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use dunlin_core::face::{Ack, Adopted, DriverEvent, Input, NodeConfig, Output, Outputs, Request, RequestId};
-use dunlin_core::place::{self, Scene, Waiting};
-use dunlin_core::{Base, Node, claim};
-use dunlin_gossip::face::{Boot, GossipInput, GossipOutput, PersistOp};
+use dunlin_core::claims::rules;
+use dunlin_core::contract::{Ack, Adopted, DriverEvent, Input, NodeConfig, Output, Outputs, Request, RequestId};
+use dunlin_core::placement::{self, Scene, Waiting};
+use dunlin_core::{Base, Node};
+use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
@@ -127,13 +128,13 @@ impl Flock {
             Waiting { replica, spec: &force.service.spec, refused_by: &[] }
         };
         let mut waiting: Vec<Waiting<'_>> = replicas.iter().map(|(r, f)| waiting((r, f))).collect();
-        waiting.sort_by_cached_key(place::order_key);
-        let heads = place::heads(&waiting, Scene::of(&base.view().candidates()));
+        waiting.sort_by_cached_key(placement::order_key);
+        let heads = placement::heads(&waiting, Scene::of(&base.view().candidates()));
         for (at, (head, waiting)) in heads.into_iter().zip(waiting).enumerate() {
             let node = head.expect("there is room");
             let force = &base.view().services()[&waiting.replica.service];
             let epoch = Epoch(Hlc::from_wall(WALL).0);
-            let (id, mut claim) = claim::first(node, waiting.replica, force, Vec::new(), Vec::new(), epoch, WALL);
+            let (id, mut claim) = rules::first(node, waiting.replica, force, Vec::new(), Vec::new(), epoch, WALL);
             (claim.phase, claim.ready, claim.ready_once) = (Phase::Healthy, true, true);
             claim.endpoint = Some(Endpoint { instance: None, node: Ipv4Addr::LOCALHOST.into(), ports: Vec::new() });
             let stamp = Stamp::Sequence { generation: GENERATION, sequence: 2 + at as u64 };

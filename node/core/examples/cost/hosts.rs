@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::place::{Candidate, Room, Scene, Waiting, heads, order_key, plan, rank};
+use dunlin_core::placement::{Candidate, Room, Scene, Waiting, heads, order_key, plan, rank};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{

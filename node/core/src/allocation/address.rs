@@ -9,14 +9,14 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec, Tail};
 use dunlin_gossip::time::Instant;
 
 use super::Own;
 use super::state::Cue;
+use crate::contract::{AddressReport, EventKind, Outputs};
 use crate::engine::Node;
-use crate::face::{AddressReport, EventKind, Outputs};
 
 /// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,8 +9,8 @@ use super::drive::shorten;
 use super::ending::describe_failed_checks;
 use super::probe::Opinion;
 use super::state::Cue;
+use crate::contract::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, Trial};
 use crate::engine::Node;
-use crate::face::{DriverCommand, EXEC_START_PATIENCE, Output, Outputs, ProbeOutcome, Trial};
 
 impl Node {
     /// A health check has ended. One that was on its way when its run was told to end changes nothing any more.

@@ -8,7 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::{NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{NoticeLevel, PersistSeq};
 use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCondition};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
@@ -17,10 +17,10 @@ use super::env::{default_variables, device_numbers, environment};
 use super::restart::Verdict;
 use super::state::{Cue, Next, next};
 use super::{AddressState, Claimed, Health, LAZY, Own};
-use crate::engine::Node;
-use crate::face::{
+use crate::contract::{
     DriverCommand, DriverEvent, EventKind, Exit, Output, Outputs, ProbeOutcome, StartFailure, StartSpec,
 };
+use crate::engine::Node;
 use crate::view::{held, offered};
 
 /// A command that is not answered is repeated after this time (beyond a stop's grace).

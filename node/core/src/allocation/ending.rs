@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::model::Phase;
 
 use super::Own;
-use crate::face::Exit;
+use crate::contract::Exit;
 use crate::query::miss::bytes;
 
 impl Own {

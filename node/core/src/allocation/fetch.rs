@@ -17,8 +17,8 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use super::drive::{MAX_RESENDS, RESEND, shorten};
 use super::publish::fault;
 use super::{LAZY, Own};
+use crate::contract::{DriverCommand, FETCH_PATIENCE, FetchOutcome, Output, Outputs, StartFailure};
 use crate::engine::Node;
-use crate::face::{DriverCommand, FETCH_PATIENCE, FetchOutcome, Output, Outputs, StartFailure};
 use crate::view::{InForce, is_lone};
 
 /// What came so long ago may have been cleared away, since nothing used it. A guess.

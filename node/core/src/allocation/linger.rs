@@ -5,8 +5,8 @@ use dunlin_gossip::model::{AllocId, ServiceSpec};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
 
 /// What a stop waits at most for the last node to hear that an instance has left the names.
 const MAX_NEWS: Duration = Duration::from_secs(2);

@@ -11,10 +11,10 @@ use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
 use super::uptime::MIN_UPTIME;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
 use crate::query::ask;
-use crate::volume::keeps_data;
+use crate::storage::homes::keeps_data;
 
 /// The longest grace period of a container that has nothing to save. A guess.
 pub(super) const SHORT_GRACE: Duration = Duration::from_secs(1);

@@ -13,6 +13,7 @@ pub(crate) mod learn;
 mod linger;
 mod loser;
 mod outage;
+pub(crate) mod past;
 mod peers;
 mod port;
 mod probe;
@@ -31,7 +32,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::PersistSeq;
+use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
     AllocId, Allocation, DeviceHold, Phase, PublishedPort, Refusal, ReplicaKey, Service, ServiceSpec, Slot, StopPolicy,
     VolumeName, WHOLE,
@@ -39,9 +40,9 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
 
+use crate::claims::rebalance::Relieves;
 use crate::engine::Node;
-use crate::place::{self, Room};
-use crate::share::Relieves;
+use crate::placement::{self, Room};
 use crate::view::held;
 
 use address::AddressState;
@@ -215,7 +216,7 @@ impl Own {
 
     /// True if its replica can be on no other node: its slot is this one, or it has its data here.
     pub(crate) fn is_bound(&self) -> bool {
-        let has_data = |spec| place::data(&self.record.replica, spec).next().is_some();
+        let has_data = |spec| placement::data(&self.record.replica, spec).next().is_some();
         matches!(self.record.replica.slot, Slot::Node(_)) || self.spec().is_some_and(has_data)
     }
 

@@ -4,13 +4,13 @@
 
 use alloc::format;
 
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::state::Cue;
+use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::face::EventKind;
 
 /// How long a replica waits for its engine. A guess: an engine needs 10 s to stop stubborn containers, and some
 /// seconds to start.

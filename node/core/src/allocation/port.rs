@@ -16,7 +16,7 @@ use dunlin_gossip::time::Instant;
 
 use super::state::Cue;
 use crate::engine::Node;
-use crate::place::rank;
+use crate::placement::rank;
 
 /// How often another dynamic port is tried.
 const MAX_PORT_TRIES: usize = 16;

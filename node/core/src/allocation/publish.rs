@@ -8,7 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{
     AllocId, Phase, PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, Tail,
 };
@@ -16,9 +16,9 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use super::{Claimed, LAZY, Own, earliest};
-use crate::claim;
+use crate::claims::rules;
+use crate::contract::{EventKind, Outputs};
 use crate::engine::Node;
-use crate::face::{EventKind, Outputs};
 use crate::view::RefusalView;
 
 /// What we have just ended is on its way to the disk for no longer than this.
@@ -104,7 +104,7 @@ impl Node {
         let before = of_service.filter(|(other, refusal)| counts(other, refusal)).map(|(_, refusal)| refusal);
         // What was tried at the same time has failed once.
         let count = before.map(|r| r.count.saturating_add(u32::from(r.until <= wall))).max().unwrap_or(1);
-        let rest = claim::refusal_backoff(count);
+        let rest = rules::refusal_backoff(count);
         let view = RefusalView { revision, reason: reason.clone(), holder: holder.clone(), until: now + rest };
         let text = alloc::format!("refused for {} s: {view}", rest.as_secs());
         self.log.replica(NoticeLevel::Warn, EventKind::Refusal, self.me, &replica, text);
@@ -121,13 +121,13 @@ impl Node {
         let Some(own) = self.owned.map.get(&id) else { return };
         let (replica, revision, reason) =
             (own.record.replica.clone(), own.record.revision, RefusalReason::Preempted(by.clone()));
-        let until = now + claim::REFUSAL_FIRST;
+        let until = now + rules::REFUSAL_FIRST;
         self.view.set_refusal(
             self.me,
             &replica,
             Some(RefusalView { revision, reason: reason.clone(), holder: None, until }),
         );
-        let until = wall.plus(claim::REFUSAL_FIRST);
+        let until = wall.plus(rules::REFUSAL_FIRST);
         let refusal = Refusal { replica: replica.clone(), revision, reason, count: 1, until, holder: Tail(None) };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
@@ -142,7 +142,7 @@ impl Node {
             self.view.set_refusal(self.me, &replica, None);
             return;
         }
-        let until = now + rest.min(claim::refusal_backoff(refusal.count));
+        let until = now + rest.min(rules::refusal_backoff(refusal.count));
         let view = RefusalView::new(refusal.clone(), until);
         self.view.set_refusal(self.me, &replica, Some(view));
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
@@ -156,7 +156,7 @@ impl Node {
         }
         let over = |(replica, refusal): &(&ReplicaKey, &Refusal)| {
             let mine = self.view.refusals(replica).find(|(node, _)| *node == self.me);
-            let is_old = mine.is_none_or(|(_, view)| view.until + claim::REFUSAL_LAST <= now);
+            let is_old = mine.is_none_or(|(_, view)| view.until + rules::REFUSAL_LAST <= now);
             is_old || !self.may_be_due(replica, refusal.revision)
         };
         let gone = self.owned.refusals.iter().filter(over).map(|(replica, _)| replica.clone()).collect();

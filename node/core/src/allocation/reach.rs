@@ -15,8 +15,8 @@ use dunlin_gossip::model::{AllocId, Endpoint, NodeHeader, Phase, Probe, Protocol
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::Own;
+use crate::contract::{DriverCommand, Output, Outputs, ProbeOutcome, Trial};
 use crate::engine::Node;
-use crate::face::{DriverCommand, Output, Outputs, ProbeOutcome, Trial};
 
 /// First pause between two looks; doubles.
 const FIRST: Duration = Duration::from_millis(50);

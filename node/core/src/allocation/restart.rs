@@ -3,7 +3,7 @@
 use dunlin_gossip::model::{RestartCondition, RestartPolicy};
 use dunlin_gossip::time::Duration;
 
-use crate::face::Exit;
+use crate::contract::Exit;
 
 /// Longest wait between two runs, whatever the doubling says.
 const MAX_DELAY: Duration = Duration::from_secs(60);

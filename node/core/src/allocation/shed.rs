@@ -3,9 +3,9 @@
 use dunlin_gossip::time::Instant;
 
 use super::Own;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
-use crate::place::Room;
+use crate::placement::Room;
 use crate::view::{held, offered};
 
 impl Node {

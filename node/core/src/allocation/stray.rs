@@ -8,8 +8,8 @@ use dunlin_gossip::time::Instant;
 
 use super::drive::RESEND;
 use super::{LAZY, Own, Owned};
+use crate::contract::{DriverCommand, Output, Outputs};
 use crate::engine::Node;
-use crate::face::{DriverCommand, Output, Outputs};
 
 /// Something that runs here without a claim, and was told to end.
 #[derive(Clone, Copy, Debug)]

@@ -9,9 +9,9 @@ use dunlin_gossip::model::{AllocId, Phase, RefusalReason};
 use dunlin_gossip::time::{Instant, Wall};
 
 use super::Own;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
-use crate::volume::keeps_data;
+use crate::storage::homes::keeps_data;
 
 /// What has not ended after so many repetitions of its stop is not waited for.
 const PATIENCE: u32 = 2;

@@ -7,8 +7,8 @@
 use dunlin_gossip::time::{Instant, Wall};
 
 use crate::allocation::earliest;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
 
 impl Node {
     /// One slice of everything that is due; `busy` if that may be more than own allocations.

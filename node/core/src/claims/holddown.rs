@@ -14,16 +14,16 @@
 use alloc::collections::BTreeSet;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::engine::Gossip;
-use dunlin_gossip::face::NoticeLevel;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Flaps, NodeHeader};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
+use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::face::EventKind;
-use crate::place::Candidate;
+use crate::placement::Candidate;
 
 /// After the first time; twice that after the second, and so on.
 const FIRST: Duration = Duration::from_secs(60);

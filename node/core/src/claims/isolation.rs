@@ -11,12 +11,12 @@
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
 
-use dunlin_gossip::face::{MemberReason, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberReason, MemberState, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Duration, Instant};
 
+use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::face::EventKind;
 
 /// Losing more than half of the roster within this time looks like being cut off oneself.
 const WINDOW: Duration = Duration::from_secs(10);

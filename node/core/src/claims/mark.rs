@@ -10,8 +10,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
 use crate::query::{ConflictRow, FieldRow};
 
 /// What it costs to look at one of the values of a contested register, of which each field is compared (a guess).
@@ -117,8 +117,8 @@ mod tests {
     use dunlin_gossip::wire::{Context, codec};
 
     use super::*;
-    use crate::alone::{WALL, alone};
     use crate::query;
+    use crate::test_node::{WALL, alone};
 
     /// What two others ordered of a node, who knew nothing of each other.
     fn conflict(about: u8) -> [Record; 2] {

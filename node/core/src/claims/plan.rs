@@ -7,12 +7,12 @@ use alloc::collections::BTreeMap;
 use dunlin_gossip::model::Slot;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
-use crate::claim;
+use crate::claims::holddown;
+use crate::claims::preempt::Making;
+use crate::claims::rules;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
-use crate::holddown;
-use crate::place::{self, Candidate, Plan, Scene, Waiting};
-use crate::preempt::Making;
+use crate::placement::{self, Candidate, Plan, Scene, Waiting};
 
 impl Node {
     /// This node's places on the ladders of replicas that wait for an owner, and what it may do about those that fit
@@ -27,7 +27,7 @@ impl Node {
     ) -> (Plan, BTreeMap<usize, Making>) {
         out.cost += (waiting.len() * self.view.count_candidates()) as u64 / 50 + 1;
         let since = |index: usize| waiting.get(index).and_then(|waiting| self.schedule.since(waiting.replica));
-        let old = |index| since(index).is_some_and(|since| since + claim::wait(place::K, step) <= now);
+        let old = |index| since(index).is_some_and(|since| since + rules::wait(placement::K, step) <= now);
         if !(0..waiting.len()).any(old)
             && let Some(plan) = self.plan_aside(waiting, wall)
         {
@@ -42,11 +42,11 @@ impl Node {
         }
         let mix = self.view.mix();
         let scene = Scene { nodes: &candidates, mix: &mix };
-        let mut plan = place::plan_without(self.me, waiting, scene, &held, old);
+        let mut plan = placement::plan_without(self.me, waiting, scene, &held, old);
         // What is a node's own waits for nobody.
         let waits = |waiting: &Waiting<'_>| is_late && !matches!(waiting.replica.slot, Slot::Node(_));
         let late = plan.places.iter_mut().zip(waiting).filter(|(_, waiting)| waits(waiting));
-        late.filter_map(|(place, _)| place.as_mut()).for_each(|place| *place += place::K);
+        late.filter_map(|(place, _)| place.as_mut()).for_each(|place| *place += placement::K);
         let preempting = self.preempting(waiting, &plan.nowhere, scene, wall);
         (plan, preempting)
     }
@@ -55,6 +55,6 @@ impl Node {
     fn plan_aside(&self, waiting: &[Waiting<'_>], wall: Wall) -> Option<Plan> {
         let is_free = |candidate: &Candidate<'_>| !holddown::is_held(candidate.header, wall);
         let me = self.view.own_candidate().filter(is_free)?;
-        place::aside(&me, self.view.each_candidate().filter(is_free), waiting, &self.view.avoided())
+        placement::aside(&me, self.view.each_candidate().filter(is_free), waiting, &self.view.avoided())
     }
 }

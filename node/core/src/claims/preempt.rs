@@ -17,11 +17,11 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
 use crate::allocation::Own;
-use crate::claim;
+use crate::claims::rules;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
-use crate::place::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant, price};
-use crate::place::{Ground, K, Mix, Room, Scene, Waiting};
+use crate::placement::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant, price};
+use crate::placement::{Ground, K, Mix, Room, Scene, Waiting};
 use crate::view::{InForce, View, held};
 
 /// Nothing is ended for a replica that waits for less: a node that could take it may only be in doubt for a moment.
@@ -170,8 +170,8 @@ impl Node {
             Some(Making::Place(place)) => Some(place),
         };
         let patience = self.patience(replica, revision);
-        let since = self.schedule.ends_for(replica, false, patience + claim::wait(K, step), now).max(free_since);
-        place.map(|place| since + patience + claim::wait(place, step))
+        let since = self.schedule.ends_for(replica, false, patience + rules::wait(K, step), now).max(free_since);
+        place.map(|place| since + patience + rules::wait(place, step))
     }
 
     /// How long a replica waits before anything is ended for it: twice as long for each node on which it has failed lately. What

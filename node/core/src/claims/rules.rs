@@ -17,7 +17,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Wall};
 
 pub use crate::allocation::choose_ports;
-use crate::place::K;
+use crate::placement::K;
 use crate::view::InForce;
 
 /// A step is never shorter: below it, two nodes would race on ordinary scheduling noise.

@@ -16,10 +16,10 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant};
 
-use crate::claim;
-use crate::place::{K, Plan, Waiting};
+use crate::claims::rules;
+use crate::claims::stand_in::StandIns;
+use crate::placement::{K, Plan, Waiting};
 use crate::rollout::Turns;
-use crate::stand_in::StandIns;
 
 /// Changes of the flock that may improve our place on ladders are answered together, at most this often.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);
@@ -220,7 +220,7 @@ impl Schedule {
         let Some(wait) = self.waiting.get_mut(replica) else { return now };
         // Nothing has to end for what has a place.
         wait.ends.is_bare |= !is_bare;
-        let from = wait.places.seen(is_bare, step, claim::wait(K, step), now);
+        let from = wait.places.seen(is_bare, step, rules::wait(K, step), now);
         if is_bare || from > now {
             self.beside.insert(replica.clone());
         }
@@ -340,7 +340,7 @@ mod tests {
     fn a_ladder_begins_anew_where_there_was_no_place_and_then_stays_for_a_round() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         schedule.unclaimed(&replica(1), at(1_000));
-        let mut placed = |is_bare, now| schedule.placed(&replica(1), is_bare, claim::MIN_STEP, at(now));
+        let mut placed = |is_bare, now| schedule.placed(&replica(1), is_bare, rules::MIN_STEP, at(now));
         assert_eq!(placed(false, 1_000), at(1_000));
         assert_eq!(placed(false, 60_000), at(1_000), "somebody could take it all the while");
         placed(true, 60_000);
@@ -365,7 +365,7 @@ mod tests {
         ends(true, 64_999);
         assert_eq!(ends(false, 64_999), at(60_000));
         assert_eq!(schedule.since(&replica(1)), Some(at(1_000)));
-        schedule.placed(&replica(1), false, claim::MIN_STEP, at(70_000));
+        schedule.placed(&replica(1), false, rules::MIN_STEP, at(70_000));
         let from = schedule.ends_for(&replica(1), false, Duration::from_secs(5), at(80_000));
         assert_eq!(from, at(80_000), "while it has a place nothing ends for it");
     }
@@ -375,7 +375,7 @@ mod tests {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         (1..=3).for_each(|n| schedule.unclaimed(&replica(n), at(1_000)));
         for (n, is_bare) in [(1, false), (2, true), (3, true), (3, false)] {
-            schedule.placed(&replica(n), is_bare, claim::MIN_STEP, at(1_000));
+            schedule.placed(&replica(n), is_bare, rules::MIN_STEP, at(1_000));
         }
         let rows = |is_job| [1, 2, 3].map(|n| schedule.row(&replica(n), is_job));
         assert_eq!(rows(false), [u32::MAX, 0, 0], "also once it has one");
@@ -388,7 +388,7 @@ mod tests {
         // Of two replicas the first has its place here.
         let look = |schedule: &mut Schedule, is_bare, now| {
             for n in 1..=2 {
-                let from = schedule.placed(&replica(n), is_bare, claim::MIN_STEP, at(now));
+                let from = schedule.placed(&replica(n), is_bare, rules::MIN_STEP, at(now));
                 schedule.again(&replica(n), (n == 1 && !is_bare).then_some(from));
             }
         };

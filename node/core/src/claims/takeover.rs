@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -19,12 +19,12 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use crate::allocation::{Claimed, Own, choose_ports, learn};
-use crate::claim::{self, ClaimView};
+use crate::claims::rules::{self, ClaimView};
+use crate::contract::{EventKind, Outputs};
 use crate::engine::Node;
-use crate::face::{EventKind, Outputs};
-use crate::job;
-use crate::place::{self, Candidate, Ground, Misfit, Mix, Room, Scene, Waiting, device};
-use crate::skip;
+use crate::jobs;
+use crate::placement::{self, Candidate, Ground, Misfit, Mix, Room, Scene, Waiting, device};
+use crate::poison;
 use crate::view::{InForce, Refusing, held, offered};
 
 /// Changed replicas that one call looks at.
@@ -115,7 +115,7 @@ impl Node {
         }
         let Some(force) = self.view.wanted(replica).cloned() else { return self.judge_unwanted(id) };
         self.config.at_hand.take(force.record);
-        skip::taste(&force.service, "act");
+        poison::taste(&force.service, "act");
         if let Some(judgement) = self.judge_job(record, &force) {
             return judgement;
         }
@@ -137,7 +137,7 @@ impl Node {
         let live = planted(Bug::LiveHealthDecides);
         let once = |alloc: &Allocation| if live { alloc.ready } else { alloc.ready_once };
         let mine = ClaimView { epoch: record.epoch, node: self.me, ready_once: once(record) };
-        let prefer = job::preferred(&force.service);
+        let prefer = jobs::preferred(&force.service);
         let mut elsewhere = None;
         for (node, other_id, other) in others {
             let theirs = ClaimView { epoch: other.epoch, node, ready_once: once(other) };
@@ -146,7 +146,7 @@ impl Node {
             let is_same = other.revision == record.revision || both_old;
             // Who is drained goes, and not who has it instead: `leave_judgement` says when.
             let is_rival = is_same && (self.view.is_drained(node) == is_drained || planted(Bug::DrainedStays));
-            let yields = || claim::yields((&mine, record.phase), (&theirs, other.phase), prefer);
+            let yields = || rules::yields((&mine, record.phase), (&theirs, other.phase), prefer);
             if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
                 return Judgement::Yield(node);
             }
@@ -187,7 +187,7 @@ impl Node {
         let spec = &force.service.spec;
         let runs = self.owned.map.get(&id).is_some_and(|own| own.record.phase.is_live());
         let avoided = self.view.avoided();
-        if !runs || (!place::has_hard_rules(&spec.placing) && avoided.by(&replica.service).is_empty()) {
+        if !runs || (!placement::has_hard_rules(&spec.placing) && avoided.by(&replica.service).is_empty()) {
             return true;
         }
         let (candidates, mix) = (self.view.candidates(), Mix::default().with(avoided));
@@ -201,7 +201,7 @@ impl Node {
     fn starts_beside(&self, id: AllocId, replica: &ReplicaKey, spec: &ServiceSpec, has_begun: bool) -> bool {
         let is_bound = matches!(replica.slot, Slot::Node(_)) && !has_begun;
         self.view.update_policy(&replica.service).order == UpdateOrder::StartFirst
-            && !(is_bound && place::ordered_off(spec, self.view.orders_of(self.me)).is_some())
+            && !(is_bound && placement::ordered_off(spec, self.view.orders_of(self.me)).is_some())
             && !self.owned.is_waited_for(id)
     }
 
@@ -233,7 +233,7 @@ impl Node {
             hash: 0,
             weight: 1,
         };
-        place::misfit(&waiting, &candidate)
+        placement::misfit(&waiting, &candidate)
             .filter(|misfit| matches!(misfit, Misfit::NotThisNode | Misfit::Constraint(_)))
     }
 
@@ -278,7 +278,7 @@ impl Node {
         self.schedule.planned(self.view.nodes().len(), now);
         let (isolated, free) = (self.isolated_until(now), self.start.free_since());
         let open = self.still_open(due, isolated, now);
-        let step = claim::step(self.gossip.spread_time());
+        let step = rules::step(self.gossip.spread_time());
         let waiting: Vec<Waiting<'_>> = open.iter().map(waiting_of).collect();
         let (plan, preempting) = self.plan_open(&waiting, step, now, wall, out);
         self.schedule.gave(&waiting, &plan, now + step);
@@ -292,7 +292,7 @@ impl Node {
             // Where a ladder begins anew, it does so at each node by what that one has heard: who is not first leaves room for that.
             let later = if position == Some(0) { step } else { step * 2 };
             let since = self.schedule.placed(&replica, is_bare, later, now).max(free_since);
-            match position.map(|p| since + claim::wait(p, step)) {
+            match position.map(|p| since + rules::wait(p, step)) {
                 Some(at) if at > now => {
                     as_planned &= position != Some(0);
                     self.schedule.again(&replica, Some(at));
@@ -357,14 +357,14 @@ impl Node {
         open.sort_by_cached_key(|entry| {
             let (replica, force, _) = entry;
             let row = self.schedule.row(replica, force.service.mode.job().is_some());
-            (core::cmp::Reverse(force.service.spec.priority), row, place::order_key(&waiting_of(entry)))
+            (core::cmp::Reverse(force.service.spec.priority), row, placement::order_key(&waiting_of(entry)))
         });
         open
     }
 
     /// True if a replica may be here by `max_skew`, and near what it must be near, as things are and not as they were planned.
     fn stays_even(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
-        if spec.placing.skews.is_empty() && !place::must_be_near(&spec.placing) {
+        if spec.placing.skews.is_empty() && !placement::must_be_near(&spec.placing) {
             return true;
         }
         let candidates: Vec<Candidate<'_>> = self.view.each_candidate().map(Candidate::without_learnt).collect();
@@ -403,7 +403,7 @@ impl Node {
         wall: Wall,
     ) -> Option<AllocId> {
         self.config.at_hand.take(force.record);
-        skip::taste(&force.service, "act");
+        poison::taste(&force.service, "act");
         let spec = &force.service.spec;
         if self.is_kept_off(replica, spec, after) {
             return None;
@@ -426,13 +426,13 @@ impl Node {
         // A deploy by a node whose clock was ahead still has claims that count for it.
         let asked = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
         let hlc = self.gossip.state().clock().max(Hlc::from_wall(wall)).max(asked);
-        let epoch = claim::next_epoch(hlc, self.view.highest_epoch(replica));
+        let epoch = rules::next_epoch(hlc, self.view.highest_epoch(replica));
         let epoch = self.leased_epoch(replica, spec.prefer, epoch)?;
         if !self.house(replica, spec, now, wall) {
             return None;
         }
         let left = offered(&self.config.header).minus(&reserved).base;
-        let (id, record) = claim::first(self.me, replica, force, ports, devices, epoch, wall);
+        let (id, record) = rules::first(self.me, replica, force, ports, devices, epoch, wall);
         let claimed = if planted(Bug::StartedBeforeDisk) { Claimed::Durable } else { Claimed::Staged };
         let mut own = Own::new(record, Some(Arc::clone(&force.service)), claimed, now);
         own.was_ready = self.was_ready_at(replica, force.revision);

@@ -2,14 +2,14 @@
 
 use alloc::boxed::Box;
 
+use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
-use dunlin_gossip::face::GossipInput;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{Asker, NodeHeader};
 use dunlin_gossip::wire::WireVersion;
 
 use super::{DriverEvent, Request, RequestId};
-use crate::skip::AtHand;
+use crate::poison::AtHand;
 
 /// What a node is told once, at its start.
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::{GossipOutput, MemberReason, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{GossipOutput, MemberReason, MemberState, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 use dunlin_gossip::time::Wall;

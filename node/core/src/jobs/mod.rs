@@ -6,13 +6,15 @@
 //!
 //! Never: an end that nobody saw, a slot that begins out of its turn.
 
+pub mod cron;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
     AllocId, Allocation, Asker, Finish, Job, Mode, Phase, Prefer, ReplicaKey, Service, ServiceKey, ServiceName, Slot,
@@ -23,10 +25,10 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::allocation::state::Cue;
 use crate::allocation::{Own, Verdict, earliest};
+use crate::claims::takeover::Judgement;
+use crate::contract::{EventKind, Exit, Outputs};
 use crate::engine::Node;
-use crate::face::{EventKind, Exit, Outputs};
-use crate::request::Batch;
-use crate::takeover::Judgement;
+use crate::requests::Batch;
 use crate::view::InForce;
 
 /// Ends that one batch tells of, or takes away.

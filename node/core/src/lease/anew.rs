@@ -10,17 +10,17 @@
 use alloc::format;
 use alloc::string::String;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::VoterList;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
+use crate::contract::{ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{ProblemKind, Reply};
 use crate::query::ask;
-use crate::request::{Batch, listed, problem};
+use crate::requests::{Batch, listed, problem};
 
 impl Node {
     /// How many of these nodes belong to the cluster, so that they may vote again one day.

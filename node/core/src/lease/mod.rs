@@ -10,9 +10,9 @@
 
 pub(crate) mod admit;
 mod anew;
-mod lease;
 mod list;
 mod owner;
+mod protocol;
 pub mod terms;
 mod voter;
 mod voters;
@@ -23,7 +23,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::PersistSeq;
+use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Ballot, Promised, ReplicaKey, VoterList};
@@ -31,14 +31,14 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use lease::{Ask, Lease};
 use list::{Acceptor, Proposer, Step};
+use protocol::{Ask, Lease};
 use voter::Voter;
 use word::{Key, Why, Word};
 
 use crate::allocation::earliest;
+use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::face::Outputs;
 
 /// Rounds of words that this node says to itself in one call; it is voter and owner at once.
 const MAX_ROUNDS: usize = 8;

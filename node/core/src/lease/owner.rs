@@ -5,19 +5,19 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Ballot, Epoch, Phase, Prefer, ReplicaKey, VoterList};
 use dunlin_gossip::time::{Instant, Wall};
 
-use super::lease::Lease;
+use super::protocol::Lease;
 use super::terms::{ANEW, LEASE, PATIENCE, START_LEAST, STOP_AHEAD, TOGETHER};
 use super::word::{Key, Why, Word};
 use crate::allocation::Own;
-use crate::claim;
+use crate::claims::rules;
+use crate::contract::{DriverCommand, EventKind, Output, Outputs};
 use crate::engine::Node;
-use crate::face::{DriverCommand, EventKind, Output, Outputs};
 use crate::query::ask;
 use crate::view::View;
 
@@ -54,7 +54,7 @@ impl Node {
             return Some(epoch);
         }
         let lease = self.majority.leases.get(replica)?;
-        let epoch = claim::next_epoch(dunlin_gossip::hlc::Hlc(epoch.0), Some(Epoch(lease.known())));
+        let epoch = rules::next_epoch(dunlin_gossip::hlc::Hlc(epoch.0), Some(Epoch(lease.known())));
         (epoch.0 <= lease.bound()).then_some(epoch)
     }
 

@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::{MemberState, NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{MemberState, NoticeLevel, PersistSeq};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Accepted, Asker, Ballot, Promised, VoterList};
@@ -18,8 +18,8 @@ use super::list::{Fitness, next_change};
 use super::terms::{ANEW, DOWN_LONG, LET_GO, RENEW, TURN, ms};
 use super::word::{Why, Word};
 use super::{Accepting, Promising, newest};
+use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::face::EventKind;
 
 impl Node {
     /// A member's state changed.
@@ -292,14 +292,14 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_gossip::face::{GossipInput, GossipOutput, PersistOp};
+    use dunlin_gossip::contract::{GossipInput, GossipOutput, PersistOp};
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation};
     use dunlin_gossip::wire::{Context, Record, Stamp};
 
     use super::*;
-    use crate::alone::{WALL, alone};
-    use crate::face::{DriverEvent, Input, Output, Outputs};
+    use crate::contract::{DriverEvent, Input, Output, Outputs};
+    use crate::test_node::{WALL, alone};
 
     const ME: NodeId = NodeId([1; 16]);
     const AUTHOR: NodeId = NodeId([2; 16]);

@@ -21,9 +21,9 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Epoch, Phase, Prefer, ReplicaKey, ServiceKey, Slot, UpdatePolicy};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
+use crate::claims::takeover::Judgement;
 use crate::engine::Node;
 use crate::query::ask;
-use crate::takeover::Judgement;
 use crate::view::{InForce, View};
 
 /// How far this node's own drain has come, and what it has seen of all.

@@ -7,16 +7,16 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::face::{GossipEvent, GossipOutput, MemberReason, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{GossipEvent, GossipOutput, MemberReason, MemberState, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Removal, RemovalKind, RosterEntry};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::ack::{Acks, WriteWait};
+use crate::contract::{EventKind, Output, Outputs, ProblemKind, Reply, RequestId};
 use crate::engine::Node;
-use crate::face::{EventKind, Output, Outputs, ProblemKind, Reply, RequestId};
-use crate::request::{Keep, problem};
+use crate::requests::ack::{Acks, WriteWait};
+use crate::requests::{Keep, problem};
 use crate::view::Known;
 
 /// How long a leaving node waits for its workloads to end once all were told to.
@@ -89,7 +89,7 @@ impl Node {
         });
         let most = 1 + u32::try_from(others.count()).unwrap_or(u32::MAX);
         let wanted = match keep.ack {
-            crate::face::Ack::Nodes(n) => n.max(1),
+            crate::contract::Ack::Nodes(n) => n.max(1),
             ack => self.wanted_copies(ack).min(most),
         };
         let lost = self.lost_with(node).into_iter().chain(self.majority_lost_with(node));

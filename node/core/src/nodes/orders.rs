@@ -11,16 +11,16 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_BATCH;
 use dunlin_gossip::model::{Drain, NodeOrders, ReplicaKey, RosterEntry, Slot, Taint, TaintEffect};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Grasp, Kind, RecordId, codec};
 
+use crate::contract::{EventKind, OrderEdit, Outputs, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{EventKind, OrderEdit, Outputs, ProblemKind, Reply};
-use crate::request::{Batch, problem};
+use crate::requests::{Batch, problem};
 use crate::view::merged_orders;
 
 /// Labels and taints that operators can give one node, each.

@@ -10,16 +10,16 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::{MemberState, NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{MemberState, NoticeLevel, PersistSeq};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Asker, Removal, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
+use crate::contract::{EventKind, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{EventKind, ProblemKind, Reply};
 use crate::query::trust::token_text;
-use crate::request::{Batch, listed, problem};
+use crate::requests::{Batch, listed, problem};
 
 /// For so long an expired token is kept.
 const KEPT: Duration = Duration::from_secs(24 * 3_600);

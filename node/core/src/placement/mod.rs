@@ -3,7 +3,7 @@
 //! For one replica: the nodes on which it fits are in its rendezvous order, those that meet its wishes best in front. The first
 //! [`K`] are candidates; the best-scoring of them comes first on its *ladder*, then the other candidates, then everybody else in
 //! that order. For many waiting replicas, [`plan`] goes through them in [`order`] and lets each see where those before it would
-//! go. Nothing here claims: a claim is [`claim`](crate::claim)'s business, and the owner admits only what fits, whatever was
+//! go. Nothing here claims: a claim is [`claims`](crate::claims)'s business, and the owner admits only what fits, whatever was
 //! believed here.
 
 mod aside;

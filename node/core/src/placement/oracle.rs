@@ -18,7 +18,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Instant, Wall};
 
-use crate::claim;
+use crate::claims::rules;
 use crate::view::{InForce, held, offered};
 
 /// A node that is there.
@@ -289,7 +289,7 @@ impl World {
         let devices = device::choose(&spec.placing.devices, &at.header.supply, &units).expect("it fits");
         let (ports, force) = (numbers(spec, ports).expect("they are free"), &self.services[&replica.service]);
         let epoch = Epoch(self.claimed);
-        let (id, mut alloc) = claim::first(node, replica, force, ports, devices, epoch, Wall(0));
+        let (id, mut alloc) = rules::first(node, replica, force, ports, devices, epoch, Wall(0));
         alloc.phase = Phase::Running;
         self.claims.push(Claim { node, id, alloc });
         self.claimed += 1;

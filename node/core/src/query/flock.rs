@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Constraint, DeviceGroup, Exec, Probe, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackName, VolumeName,

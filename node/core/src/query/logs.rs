@@ -10,8 +10,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{node_name, replica_text};
+use crate::allocation::past::PastAllocation;
 use crate::engine::Node;
-use crate::past::PastAllocation;
 
 /// An allocation that has run and is gone, or stopping.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]

@@ -14,10 +14,11 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, Revis
 use super::volumes::whereabouts;
 use super::{ask, node_name, rollouts, unclaimed};
 use crate::engine::Node;
-use crate::place::preempt::MAX_AT_ONCE;
-use crate::place::{Candidate, Ground, Misfit, Room, Scene, Waiting};
+use crate::nodes::drain;
+use crate::placement::preempt::MAX_AT_ONCE;
+use crate::placement::{Candidate, Ground, Misfit, Room, Scene, Waiting};
+use crate::rollout::dependency;
 use crate::view::{InForce, View};
-use crate::{dependency, drain};
 
 /// Why a service is not as it should be.
 #[derive(Default)]

@@ -25,7 +25,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -53,7 +53,7 @@ use waves::{wave_row, wave_text};
 
 use crate::engine::Node;
 use crate::images;
-use crate::place::{self, Waiting};
+use crate::placement::{self, Waiting};
 use crate::view::{InForce, View};
 
 /// All nodes, in the order of their names.
@@ -304,11 +304,11 @@ fn wanted(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> {
         Some(n) => (1..=n).map(|n| replica(Slot::Number(n))).collect(),
         None => {
             let candidates = node.view().candidates();
-            let on = |candidate: &&place::Candidate<'_>| {
+            let on = |candidate: &&placement::Candidate<'_>| {
                 let replica = replica(Slot::Node(candidate.node));
                 let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &[] };
                 node.view().is_taken(&replica, force.revision)
-                    || !place::misfit(&waiting, candidate).is_some_and(|misfit| misfit.is_lasting())
+                    || !placement::misfit(&waiting, candidate).is_some_and(|misfit| misfit.is_lasting())
             };
             candidates.iter().filter(on).map(|c| replica(Slot::Node(c.node))).collect()
         }

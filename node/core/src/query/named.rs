@@ -3,15 +3,15 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{Allocation, Reach, ServiceKey};
 use dunlin_names::Instance;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::replica_text;
+use crate::dns_names;
 use crate::engine::Node;
-use crate::names;
 
 /// An allocation as names see it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
@@ -41,7 +41,7 @@ pub fn named(node: &Node, service: &str, stack: &str, left_out: impl Fn(&Instanc
     let Some(key) = view.services().keys().find(is_meant) else { return Vec::new() };
     let state = |id| view.nodes().get(&id).and_then(|known| known.state);
     let reason = |id, alloc: &Allocation| match why_not(state(id), alloc) {
-        "" => names::instance(view, id, alloc).and_then(|instance| left_out(&instance)).unwrap_or_default(),
+        "" => dns_names::instance(view, id, alloc).and_then(|instance| left_out(&instance)).unwrap_or_default(),
         why => why.to_string(),
     };
     let mut rows: Vec<NamedRow> =

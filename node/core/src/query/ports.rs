@@ -13,8 +13,8 @@ use dunlin_gossip::model::{
 };
 
 use super::ask::{self, Move};
-use crate::never::exclude;
-use crate::request::listed;
+use crate::requests::contradictions::exclude;
+use crate::requests::listed;
 use crate::view::View;
 
 /// `address:port/protocol` of each port of an allocation that has started.

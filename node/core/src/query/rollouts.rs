@@ -16,8 +16,9 @@ use super::behind::holds_up;
 use super::miss::reasons;
 use super::{done, node_name, replica_text, wanted, workload_text};
 use crate::engine::Node;
+use crate::rollout;
+use crate::rollout::dependency;
 use crate::view::InForce;
-use crate::{dependency, rollout};
 
 /// A service's rollout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, ServiceKey, VolumeName};
 use schemars::JsonSchema;
@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::ask::name;
 use crate::engine::Node;
-use crate::place::Misfit;
+use crate::placement::Misfit;
 use crate::view::View;
 
 /// A volume that has a home.

@@ -3,14 +3,15 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Outcome, ReplicaKey, StackName};
 
 use super::node_name;
 use super::rows::{WaveNodeRow, WaveRow};
 use crate::engine::Node;
-use crate::{dependency, wave};
+use crate::rollout::dependency;
+use crate::rollout::wave;
 
 /// A stack's wave, if one is on.
 pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {

@@ -9,13 +9,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::PersistSeq;
+use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant};
 
-use crate::face::{Ack, Admission, Problem, ProblemKind, Reply, RequestId, Written};
+use crate::contract::{Ack, Admission, Problem, ProblemKind, Reply, RequestId, Written};
 
 /// Requests that may wait at once.
 const MAX_PENDING: usize = 1_024;

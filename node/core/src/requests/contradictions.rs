@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{Affinity, Constraint, Mode, PortRange, Service, ServiceName, ServiceSpec, StackName};
 use dunlin_names::RESERVED;
 
-use crate::place;
+use crate::placement;
 
 /// Constraints that a service may have: each node is held against each of them.
 const MAX_CONSTRAINTS: usize = 64;
@@ -73,13 +73,13 @@ fn constraints(spec: &ServiceSpec, add: Add<'_>) {
         return add(Part::Constraint(MAX_CONSTRAINTS), what, "write 'in' with all values that are meant");
     }
     for (number, constraint) in spec.constraints.iter().enumerate() {
-        if let Some(why) = place::unreadable(constraint) {
+        if let Some(why) = placement::unreadable(constraint) {
             let remedy = "correct the regular expression or the version";
             add(Part::Constraint(number), format!("the constraint {constraint} cannot be read: {why}"), remedy);
         }
     }
-    let readable = || spec.constraints.iter().filter(|constraint| place::unreadable(constraint).is_none());
-    let Some(upto) = place::contradiction(readable()) else { return };
+    let readable = || spec.constraints.iter().filter(|constraint| placement::unreadable(constraint).is_none());
+    let Some(upto) = placement::contradiction(readable()) else { return };
     let Some(last) = readable().nth(upto) else { return };
     let same = readable().take(upto + 1).filter(|other| other.attribute == last.attribute);
     let all: Vec<String> = same.map(ToString::to_string).collect();
@@ -91,7 +91,7 @@ fn constraints(spec: &ServiceSpec, add: Add<'_>) {
 /// True if no node can meet both sets of constraints.
 #[must_use]
 pub fn exclude(a: &[Constraint], b: &[Constraint]) -> bool {
-    place::contradiction(a.iter().chain(b)).is_some()
+    placement::contradiction(a.iter().chain(b)).is_some()
 }
 
 /// Why DNS could not answer for a service that is called so; none if it could.
@@ -118,7 +118,7 @@ fn most_nodes(spec: &ServiceSpec) -> Option<(u32, &'static str)> {
     let has_data = spec.constraints.iter().any(|constraint| constraint.data().is_some());
     let named = |attribute: &str| {
         let of = spec.constraints.iter().filter(|constraint| constraint.attribute == attribute);
-        place::values(of).and_then(|values| Some((u32::try_from(values.len()).ok()?, "that its constraints name")))
+        placement::values(of).and_then(|values| Some((u32::try_from(values.len()).ok()?, "that its constraints name")))
     };
     ["node.id", "node.hostname"].into_iter().filter_map(named).chain(has_data.then_some((1, "that has its data"))).min()
 }

@@ -19,10 +19,10 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
+use crate::contract::Request;
 use crate::engine::Node;
-use crate::face::Request;
-use crate::request::Batch;
-use crate::scale::specification;
+use crate::requests::Batch;
+use crate::requests::scale::specification;
 use crate::view::{View, manifests, service_key};
 
 /// The services that this node may have to merge.

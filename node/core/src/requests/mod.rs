@@ -1,11 +1,21 @@
 //! Requests: checked, written as one batch, acknowledged when kept. A refusal changes nothing.
 
+pub(crate) mod ack;
+pub mod contradictions;
+pub(crate) mod merge;
+pub(crate) mod newer_fields;
+pub(crate) mod one_service;
+pub(crate) mod origin;
+pub(crate) mod resolve_conflict;
+pub(crate) mod scale;
+pub(crate) mod validate;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::engine::{Gossip, WriteError};
-use dunlin_gossip::face::{MemberState, PersistSeq};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -15,14 +25,13 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
 
-use crate::ack::{Acks, WriteWait};
-use crate::admit;
+use crate::contract::{Ack, DeployOptions, Output, Outputs, Problem, ProblemKind, Reply, Request, RequestId, Written};
 use crate::engine::Node;
-use crate::face::{Ack, DeployOptions, Output, Outputs, Problem, ProblemKind, Reply, Request, RequestId, Written};
-use crate::majority;
+use crate::lease;
+use crate::nodes::tokens;
 use crate::query::{ask, trust};
-use crate::single::merged;
-use crate::tokens;
+use crate::requests::ack::{Acks, WriteWait};
+use crate::requests::one_service::merged;
 use crate::view::{View, manifests, service_key};
 
 /// Records of one batch: a register, and its new value or none.
@@ -249,9 +258,9 @@ impl Node {
         let removals = self.check_replacement(stack, services, options).map_err(Reply::Problem)?;
         let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, services, policies)
             .map(|plan| plan.warnings)
-            .and_then(|warnings| majority::admit::check(stack, services).map(|()| warnings))
-            .and_then(|warnings| admit::naming(stack, services).map(|()| warnings))
-            .and_then(|warnings| admit::order(stack, services, |_| true).map(|()| warnings))
+            .and_then(|warnings| lease::admit::check(stack, services).map(|()| warnings))
+            .and_then(|warnings| validate::naming(stack, services).map(|()| warnings))
+            .and_then(|warnings| validate::order(stack, services, |_| true).map(|()| warnings))
             .map_err(|faults| problem(ProblemKind::BadRequest, &faults))?;
         warnings.extend(self.voters_warning(services));
         warnings.extend(removals.into_iter().chain(idle));
@@ -260,10 +269,10 @@ impl Node {
         let named = services.keys().map(|name| (name.clone(), stamp)).collect();
         let manifest = self.next_manifest(stack, stamp, named);
         if let Some(waves) = waves {
-            admit::staged(stack, services).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
+            validate::staged(stack, services).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
             if let Some(mut batch) = self.staging(stack, services, policies, waves, &manifest)? {
                 batch.extend(self.record_origin(stack, options));
-                warnings.extend(admit::unordered(services));
+                warnings.extend(validate::unordered(services));
                 return Ok((batch, warnings));
             }
             warnings.push("the first wave would be every node: all act at once".to_string());

@@ -7,14 +7,14 @@
 use alloc::string::{String, ToString};
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::{Grasp, Kind, Record, RecordId};
 
+use crate::contract::{EventKind, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{EventKind, ProblemKind, Reply};
 use crate::query;
-use crate::request::{Batch, problem};
+use crate::requests::{Batch, problem};
 
 impl Node {
     /// Refuses a batch that would drop fields of what is held. What is written again exactly as its author wrote it drops none.

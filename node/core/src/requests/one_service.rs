@@ -13,12 +13,12 @@ use dunlin_gossip::model::{Job, Mode, Service, ServiceKey, ServiceName, StackMan
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::admit;
+use crate::contract::{ProblemKind, Reply, UNNAMED_RUN};
 use crate::engine::Node;
-use crate::face::{ProblemKind, Reply, UNNAMED_RUN};
-use crate::majority;
+use crate::lease;
 use crate::query::ask;
-use crate::request::{Batch, problem};
+use crate::requests::validate;
+use crate::requests::{Batch, problem};
 
 /// Ended runs without a name of their own that a stack keeps, for those who want to see what became of them. A guess.
 const KEPT_RUNS: usize = 100;
@@ -55,13 +55,13 @@ impl Node {
         all.insert(key.service.clone(), service.clone());
         let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, &all, &BTreeMap::new())
             .map(|plan| plan.warnings)
-            .and_then(|warnings| majority::admit::check(stack, &all).map(|()| warnings))
+            .and_then(|warnings| lease::admit::check(stack, &all).map(|()| warnings))
             .map_err(|faults| problem(ProblemKind::BadRequest, &faults))?;
         let name = alloc::format!("{key}: ");
         warnings.retain(|warning| warning.starts_with(&name));
         let (stamp, only) = (self.stamp(wall), BTreeMap::from([(key.service.clone(), service.clone())]));
-        admit::naming(stack, &only)
-            .and_then(|()| admit::order(stack, &all, |name| only.contains_key(name)))
+        validate::naming(stack, &only)
+            .and_then(|()| validate::order(stack, &all, |name| only.contains_key(name)))
             .map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
         let begun = self.begin_jobs(stack, &only, stamp);
         let mut manifest = self.manifest(stack);

@@ -10,10 +10,10 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{Origin, Service, ServiceName, StackName};
 use dunlin_gossip::wire::{RecordId, codec};
 
+use crate::contract::{DeployOptions, Problem, ProblemKind};
 use crate::engine::Node;
-use crate::face::{DeployOptions, Problem, ProblemKind};
 use crate::query::ask;
-use crate::request::{Batch, listed};
+use crate::requests::{Batch, listed};
 
 /// The longest path that Linux accepts.
 const MAX_FOLDER: usize = 4_096;

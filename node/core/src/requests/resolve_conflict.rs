@@ -11,9 +11,9 @@ use dunlin_gossip::model::{Asker, Attached, ServiceKey, ServiceName, StackManife
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
+use crate::contract::{ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{ProblemKind, Reply};
-use crate::request::{Batch, problem};
+use crate::requests::{Batch, problem};
 use crate::view;
 
 impl Node {

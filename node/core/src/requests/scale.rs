@@ -1,6 +1,6 @@
 //! What `dunlin scale` writes: the service with another count, and its specification byte for byte.
 //!
-//! A scaling that races with a deploy therefore repeats the old specification. [`crate::merge`] repairs that.
+//! A scaling that races with a deploy therefore repeats the old specification. [`crate::requests::merge`] repairs that.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,11 +12,11 @@ use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Record, RecordId, codec};
 
-use crate::admit;
+use crate::contract::{DeployOptions, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{DeployOptions, ProblemKind, Reply};
-use crate::never::never;
-use crate::request::{Batch, problem};
+use crate::requests::contradictions::never;
+use crate::requests::validate;
+use crate::requests::{Batch, problem};
 
 impl Node {
     /// The batch that scales a service, and warnings for its author.
@@ -78,7 +78,7 @@ impl Node {
             // Runs that were due already keep their count.
             job.since = stamp;
         }
-        admit::replicas(key, mode).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
+        validate::replicas(key, mode).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
         let stacked =
             self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
         let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();

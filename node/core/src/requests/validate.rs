@@ -16,8 +16,8 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
-use crate::cron::{Dates, is_ever};
-use crate::place::{self, Candidate, Misfit, Waiting, device};
+use crate::jobs::cron::{Dates, is_ever};
+use crate::placement::{self, Candidate, Misfit, Waiting, device};
 use crate::query::miss::{bytes, cpus};
 use crate::view;
 
@@ -32,7 +32,7 @@ pub(crate) fn check(
     if services.len() > MAX_SERVICES {
         faults.push(format!("{} services; a stack has at most {MAX_SERVICES}: split it", services.len()));
     }
-    let never = crate::never::never(Some(stack), services);
+    let never = crate::requests::contradictions::never(Some(stack), services);
     faults.extend(never.iter().map(|fault| format!("{stack}/{}: {}; {}", fault.service, fault.what, fault.remedy)));
     for (name, service) in services {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
@@ -285,7 +285,7 @@ fn misfit_on(key: &ServiceKey, spec: &ServiceSpec, node: &Candidate<'_>) -> Opti
     let (free, units) = (BTreeSet::new(), device::whole(&node.header.supply));
     let empty = Candidate { room: view::offered(node.header), units: &units, taken: &free, services: &[], ..*node };
     let replica = ReplicaKey { service: key.clone(), slot: Slot::Node(node.node) };
-    place::misfit(&Waiting { replica: &replica, spec, refused_by: &[] }, &empty)
+    placement::misfit(&Waiting { replica: &replica, spec, refused_by: &[] }, &empty)
 }
 
 /// True if it could run there were the node empty, or does run there: a cordon or a taint keeps off only what is new.
@@ -317,7 +317,7 @@ fn offered(constraint: &Constraint, nodes: &[Candidate<'_>]) -> String {
         .iter()
         .filter_map(|n| {
             let id = n.node.to_string();
-            place::attribute(&constraint.attribute, Some(&id), n.header).map(ToString::to_string)
+            placement::attribute(&constraint.attribute, Some(&id), n.header).map(ToString::to_string)
         })
         .collect();
     if values.is_empty() {
@@ -354,7 +354,7 @@ fn further(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnin
             let have = if have.is_empty() { "no node has devices".to_string() } else { format!("nodes have {have}") };
             warnings.push(format!(
                 "{key}: no single node has {}; {have}; ask for less, or start an agent with --device",
-                place::request_text(request)
+                placement::request_text(request)
             ));
         }
     }

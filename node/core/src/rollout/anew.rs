@@ -16,9 +16,9 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, RecordId, codec};
 
 use super::turns;
+use crate::contract::{ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{ProblemKind, Reply};
-use crate::request::{Batch, problem};
+use crate::requests::{Batch, problem};
 use crate::view::View;
 
 impl Node {

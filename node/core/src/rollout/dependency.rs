@@ -58,7 +58,7 @@ mod tests {
     use dunlin_gossip::wire::{Context, Record, RecordId, codec};
 
     use super::*;
-    use crate::alone::{WALL, alone};
+    use crate::test_node::{WALL, alone};
 
     #[test]
     fn what_waits_is_looked_at_again_once_more_is_known_of_its_rollout() {

@@ -8,7 +8,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -18,8 +18,8 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use super::turns;
+use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::face::EventKind;
 
 /// Only the agent that saw a replica become ready knows since when it has been. To any other it has passed once the
 /// rollout is older than the monitored time by this. Before that a program that ends as soon as it is ready must not

@@ -10,9 +10,11 @@
 //! - `anew`: what makes replicas begin anew though nothing has changed.
 
 mod anew;
+pub(crate) mod dependency;
 mod failure;
 mod order;
 mod turns;
+pub(crate) mod wave;
 
 use alloc::vec::Vec;
 

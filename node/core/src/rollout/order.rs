@@ -16,9 +16,9 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
 use super::turns;
+use crate::contract::{ProblemKind, Reply, RolloutOrder};
 use crate::engine::Node;
-use crate::face::{ProblemKind, Reply, RolloutOrder};
-use crate::request::{Batch, problem};
+use crate::requests::{Batch, problem};
 use crate::view::merged_rollout;
 
 /// What a deploy writes besides its services.

@@ -497,12 +497,12 @@ fn keeps_old(view: &View, replica: &ReplicaKey, revision: RevisionId) -> bool {
 mod tests {
     use alloc::sync::Arc;
 
-    use dunlin_gossip::face::MemberState;
+    use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::{Service, ServiceName, ServiceSpec, StackName, Workload};
     use dunlin_gossip::time::Wall;
 
     use super::*;
-    use crate::claim;
+    use crate::claims::rules;
 
     const HERE: NodeId = NodeId([1; 16]);
     const LOST: NodeId = NodeId([2; 16]);
@@ -520,7 +520,7 @@ mod tests {
 
     /// A slot is ready at a revision, and at no other any more.
     fn runs(view: &mut View, node: NodeId, slot: u32, force: &InForce) {
-        let (id, claim) = claim::first(node, &replica(slot), force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+        let (id, claim) = rules::first(node, &replica(slot), force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
         view.set_allocation(node, id, Some(Arc::new(Allocation { ready: true, ready_once: true, ..claim })));
     }
 
@@ -561,7 +561,7 @@ mod tests {
             (1..=3).filter(|slot| turns.is_open(view, &replica(1).service, *slot, now)).max()
         };
         let has_crashed = |view: &mut View, ready: bool| {
-            let (id, claim) = claim::first(HERE, &replica(1), &new, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+            let (id, claim) = rules::first(HERE, &replica(1), &new, Vec::new(), Vec::new(), Epoch(1), Wall(0));
             let claim = Allocation { ready, ready_once: true, restarts: 1, ..claim };
             view.set_allocation(HERE, id, Some(Arc::new(claim)));
         };

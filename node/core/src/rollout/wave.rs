@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -24,10 +24,10 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::earliest;
+use crate::contract::{EventKind, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{EventKind, ProblemKind, Reply};
-use crate::place::{self, Candidate, Waiting};
-use crate::request::{Batch, problem};
+use crate::placement::{self, Candidate, Waiting};
+use crate::requests::{Batch, problem};
 use crate::view::InForce;
 
 /// A first wave has at most so many nodes: their names stand in a record.
@@ -144,7 +144,7 @@ impl Node {
                 let key = ServiceKey { stack: stack.clone(), service: name.clone() };
                 let replica = ReplicaKey { service: key, slot: Slot::Number(1) };
                 let waiting = Waiting { replica: &replica, spec: &service.spec, refused_by: &[] };
-                place::misfit(&waiting, candidate).is_none()
+                placement::misfit(&waiting, candidate).is_none()
             })
         };
         let mut ranked: Vec<_> = candidates
@@ -419,7 +419,7 @@ impl Node {
         let acted = self.view.acted_wave(&replica.service.stack);
         let Some(wave) = acted.filter(|wave| wave.nodes.contains(&self.me)) else { return position };
         if self.view.was_wanted(replica) {
-            return position.map(|position| position + place::K);
+            return position.map(|position| position + placement::K);
         }
         match replica.slot {
             Slot::Node(_) => position,
@@ -428,7 +428,7 @@ impl Node {
                 let nodes = self.view.candidates();
                 let mine = nodes.iter().find(|candidate| candidate.node == self.me);
                 let has_data = self.view.data_elsewhere(replica, waiting.spec, self.me).is_none();
-                mine.filter(|mine| has_data && place::misfit(&waiting, &mine.without_learnt()).is_none())?;
+                mine.filter(|mine| has_data && placement::misfit(&waiting, &mine.without_learnt()).is_none())?;
                 wave.nodes.iter().position(|node| *node == self.me)
             }
             Slot::Number(_) | Slot::Run(..) => None,

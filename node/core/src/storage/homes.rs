@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::NoticeLevel;
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -27,16 +27,16 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::Own;
+use crate::contract::{Adopted, EventKind, Problem, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::face::{Adopted, EventKind, Problem, ProblemKind, Reply};
-use crate::place;
-use crate::request::{Batch, listed};
+use crate::placement;
+use crate::requests::{Batch, listed};
 
 impl Node {
     /// Makes this node the home of what a replica mounts and that has none. False if its data is elsewhere, or that cannot be
     /// written down now.
     pub(crate) fn house(&mut self, replica: &ReplicaKey, spec: &ServiceSpec, now: Instant, wall: Wall) -> bool {
-        let new = place::data(replica, spec).filter(|volume| !self.view.volumes().contains_key(volume));
+        let new = placement::data(replica, spec).filter(|volume| !self.view.volumes().contains_key(volume));
         let new: BTreeSet<VolumeName> = new.collect();
         if new.is_empty() {
             return self.view.data_elsewhere(replica, spec, self.me).is_none();
@@ -63,7 +63,7 @@ impl Node {
     pub(crate) fn moved_in(&mut self, id: AllocId) {
         let Some(own) = self.owned.map.get(&id) else { return };
         let Some(spec) = own.spec() else { return };
-        for volume in place::data(&own.record.replica, spec) {
+        for volume in placement::data(&own.record.replica, spec) {
             self.owned.vacant.remove(&volume);
             if self.vacant_home(&volume).is_some() {
                 self.owned.occupied.insert(volume);
@@ -75,7 +75,7 @@ impl Node {
     pub(crate) fn data_here(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<VolumeName> {
         let homes = self.view.volumes();
         let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == self.me && !*home.vacant);
-        place::data(replica, spec).filter(is_here).collect()
+        placement::data(replica, spec).filter(is_here).collect()
     }
 
     /// The home of a volume, if it is here and written down as that of nothing that has started.
@@ -107,7 +107,7 @@ impl Node {
     pub(crate) fn recall_vacant(&mut self, claims: &BTreeMap<AllocId, Allocation>, found: &BTreeMap<AllocId, Adopted>) {
         let uses = |alloc: &Allocation, volume: &VolumeName| {
             let service = self.view.at_revision(&alloc.replica.service, alloc.revision);
-            service.is_some_and(|service| place::data(&alloc.replica, &service.spec).any(|other| other == *volume))
+            service.is_some_and(|service| placement::data(&alloc.replica, &service.spec).any(|other| other == *volume))
         };
         let is_occupied = |volume: &VolumeName| {
             // What had ended by then was before this home, or has said so.
@@ -320,6 +320,6 @@ pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
 impl Own {
     /// True if the data of a volume has to be where it runs.
     fn uses(&self, volume: &VolumeName) -> bool {
-        self.spec().is_some_and(|spec| place::data(&self.record.replica, spec).any(|other| other == *volume))
+        self.spec().is_some_and(|spec| placement::data(&self.record.replica, spec).any(|other| other == *volume))
     }
 }

@@ -3,7 +3,7 @@
 //! The agent that takes a deploy asks the nodes what they have ([`Deploy::inquiry`]), lets [`Deploy::decide`] turn the
 //! answers into specifications and homes, and writes these. Only this step looks at disks. Placement goes by records alone.
 //!
-//! A folder with a home is a volume whose name is its path, so [`crate::place`] treats both alike.
+//! A folder with a home is a volume whose name is its path, so [`crate::placement`] treats both alike.
 //!
 //! Reading order: `facts` (the input), `before` (what the last deploy decided), `paths` (the rule for one path), `holders`
 //! (which node has the data), `apply` (the changed specifications), `notes` (what people are told).
@@ -12,6 +12,7 @@ pub(crate) mod apply;
 mod before;
 mod facts;
 mod holders;
+pub(crate) mod homes;
 mod notes;
 mod paths;
 #[cfg(test)]

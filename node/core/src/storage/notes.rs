@@ -13,7 +13,7 @@ use dunlin_gossip::model::{ConstraintOp, FileTree, Service, ServiceKey, ServiceN
 use super::FoundHome;
 use super::facts::{Cluster, Kind, LocalPath, Report, Survey, binds, copy_name};
 use super::paths::{Rules, Treatment, kind};
-use crate::request::listed;
+use crate::requests::listed;
 
 /// Endings by which a missing path looks like a file.
 const FILE_ENDINGS: [&str; 16] =

@@ -15,9 +15,9 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
 use super::{InForce, Register, View};
-use crate::place::{self, Avoided};
-use crate::single::merged;
-use crate::skip;
+use crate::placement::{self, Avoided};
+use crate::poison;
+use crate::requests::one_service::merged;
 
 /// Stamps remembered for readers of their own writes.
 const MAX_STAMPS: usize = 4_096;
@@ -191,7 +191,7 @@ impl View {
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
-                skip::taste(&service, "read");
+                poison::taste(&service, "read");
                 self.registers.insert(key.clone(), reading(record, service));
             }
             None => drop(self.registers.remove(&key)),
@@ -262,7 +262,9 @@ impl View {
     /// A service is wanted otherwise, or no longer: so may be its rules about who else is there, and its data.
     pub(super) fn note_rules(&mut self, service: &ServiceKey) {
         let spec = self.services.get(service).map(|force| &force.service.spec);
-        if spec.is_some_and(|spec| place::has_hard_rules(&spec.placing) || spec.data(&service.stack).next().is_some()) {
+        if spec
+            .is_some_and(|spec| placement::has_hard_rules(&spec.placing) || spec.data(&service.stack).next().is_some())
+        {
             self.particular.insert(service.clone());
         } else {
             self.particular.remove(service);
@@ -299,7 +301,7 @@ impl View {
     pub(crate) fn are_apart(&self, one: &ServiceKey, other: &ServiceKey) -> bool {
         let shuns = |own: &ServiceKey, other: &ServiceKey| {
             let force = self.particular.get(own).and_then(|own| self.services.get(own));
-            force.is_some_and(|force| place::shuns(own, &force.service.spec.placing, other))
+            force.is_some_and(|force| placement::shuns(own, &force.service.spec.placing, other))
         };
         shuns(one, other) || shuns(other, one)
     }

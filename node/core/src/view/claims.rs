@@ -72,7 +72,7 @@ mod tests {
     use dunlin_gossip::time::Wall;
 
     use super::*;
-    use crate::claim;
+    use crate::claims::rules;
     use crate::view::View;
 
     #[test]
@@ -83,7 +83,7 @@ mod tests {
         let (mut view, spec) = (View::empty(NodeId([9; 16])), ServiceSpec::bare(Workload::program("web")));
         view.suppose(&service, Some(Service { mode: Mode::Replicated(1), spec }));
         let force = view.services()[&service].clone();
-        let (_, claim) = claim::first(view.me(), &run(0), &force, Vec::new(), Vec::new(), Epoch(0), Wall(0));
+        let (_, claim) = rules::first(view.me(), &run(0), &force, Vec::new(), Vec::new(), Epoch(0), Wall(0));
         let (mut oracle, mut rng) = (BTreeMap::new(), Seed(1).rng());
         for step in 0..1_500 {
             // The same few again and again, and then more on each node than are looked through.

@@ -15,7 +15,7 @@ use dunlin_gossip::model::{Allocation, Cron, Finish, Missed, Overlap, ReplicaKey
 use dunlin_gossip::time::Wall;
 
 use super::View;
-use crate::cron::Dates;
+use crate::jobs::cron::Dates;
 
 /// So many runs are under way at most, where they may overlap: what never ends must not pile up for ever.
 pub(crate) const MOST_RUNS: usize = 64;
@@ -229,7 +229,7 @@ mod tests {
     use dunlin_gossip::time::Duration;
 
     use super::*;
-    use crate::cron::parse;
+    use crate::jobs::cron::parse;
 
     const HOUR: u64 = 3_600;
 

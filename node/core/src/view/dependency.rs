@@ -15,7 +15,7 @@ use dunlin_gossip::model::{
 };
 
 use super::{InForce, View};
-use crate::place::{self, Candidate, Waiting};
+use crate::placement::{self, Candidate, Waiting};
 
 /// An allocation of a service: whose, and what it is.
 type Claim<'a> = (NodeId, AllocId, &'a Allocation);
@@ -136,7 +136,8 @@ impl View {
         let is_done = |candidate: Candidate<'_>| {
             let replica = ReplicaKey { service: job.clone(), slot: Slot::Node(candidate.node) };
             let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &[] };
-            self.finish(&replica).is_some() || place::misfit(&waiting, &candidate).is_some_and(|why| why.is_lasting())
+            self.finish(&replica).is_some()
+                || placement::misfit(&waiting, &candidate).is_some_and(|why| why.is_lasting())
         };
         // Who is suspected is no candidate, and works on.
         let is_under_way = |(node, _, alloc): Claim<'_>| alloc.phase.is_live() && self.stands(node);
@@ -184,7 +185,7 @@ impl View {
 pub(crate) mod tests {
     use alloc::sync::Arc;
 
-    use dunlin_gossip::face::MemberState;
+    use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::{
         Behind, Epoch, HealthCheck, Later, Mode, Probe, RefusalReason, Service, ServiceName, ServiceSpec, Starting,
         Tail, Workload,
@@ -192,7 +193,7 @@ pub(crate) mod tests {
     use dunlin_gossip::time::{Duration, Instant, Wall};
 
     use super::*;
-    use crate::claim;
+    use crate::claims::rules;
     use crate::view::RefusalView;
 
     const HERE: NodeId = NodeId([1; 16]);
@@ -223,7 +224,7 @@ pub(crate) mod tests {
         let replica = ReplicaKey { service: key(name), slot: Slot::Number(slot) };
         let force = view.services()[&key(name)].clone();
         let epoch = Epoch(force.revision.0);
-        let (id, claim) = claim::first(HERE, &replica, &force, Vec::new(), Vec::new(), epoch, Wall(0));
+        let (id, claim) = rules::first(HERE, &replica, &force, Vec::new(), Vec::new(), epoch, Wall(0));
         view.set_allocation(HERE, id, Some(Arc::new(Allocation { phase, ready, ..claim })));
         id
     }

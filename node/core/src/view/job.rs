@@ -340,7 +340,7 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::cron::parse;
+    use crate::jobs::cron::parse;
 
     fn end(slot: Slot, succeeded: bool) -> Finish {
         let (stack, service) = (StackName::new("shop").expect("a name"), ServiceName::new("sum").expect("a name"));

@@ -23,7 +23,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -45,9 +45,9 @@ pub(crate) use rollout::{is_lone, merged_rollout};
 
 use self::claims::{Claim, Claims};
 use self::rollout::Rollouts;
-use crate::face::NodeConfig;
-use crate::place::{Candidate, Mix, rank};
-use crate::skip::{AtHand, Skip};
+use crate::contract::NodeConfig;
+use crate::placement::{Candidate, Mix, rank};
+use crate::poison::{AtHand, Skip};
 
 /// A service as it should be now.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use core::ops::Deref;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::few::Few;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Protocol, ReplicaKey, Resources, ServiceKey, Slot};
 
 use super::View;
-use crate::place::{Room, device, rank};
+use crate::placement::{Room, device, rank};
 
 /// Up to so many claims of a node are looked through for those on one slot (a guess). With more that would take long
 /// where all of its slots are asked for, one after the other.
@@ -237,7 +237,7 @@ mod tests {
     use dunlin_gossip::time::Wall;
 
     use super::*;
-    use crate::claim;
+    use crate::claims::rules;
 
     #[test]
     fn a_claim_stands_while_its_node_is_there() {
@@ -246,7 +246,7 @@ mod tests {
         let (mut view, spec) = (View::empty(NodeId([1; 16])), ServiceSpec::bare(Workload::program("web")));
         view.suppose(&replica.service, Some(Service { mode: Mode::Replicated(1), spec }));
         let (force, node) = (view.services()[&replica.service].clone(), NodeId([2; 16]));
-        let (id, claim) = claim::first(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
+        let (id, claim) = rules::first(node, &replica, &force, Vec::new(), Vec::new(), Epoch(1), Wall(0));
         view.set_allocation(node, id, Some(Arc::new(claim)));
         assert!(view.is_taken(&replica, force.revision), "it is too early to say");
         view.grace = false;

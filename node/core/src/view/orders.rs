@@ -12,7 +12,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::Change;
 use super::{View, offered, rank};
-use crate::place::Room;
+use crate::placement::Room;
 
 /// What all records of a register, in canonical order, say together of a node; none if one of them cannot be read.
 ///

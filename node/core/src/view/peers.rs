@@ -10,7 +10,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ServiceKey, VolumeName};
 
 use super::View;
-use crate::place::Misfit;
+use crate::placement::Misfit;
 
 impl View {
     /// For each peer with one replica, the volumes of the services that use it, directly or through other peers.
@@ -51,6 +51,6 @@ impl View {
             return None;
         }
         let volumes = self.data_of_users().remove(peer)?;
-        crate::place::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
+        crate::placement::first_home_elsewhere(&volumes, node, |volume| self.volumes.get(volume).map(|home| home.node))
     }
 }

@@ -14,7 +14,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 
 use super::View;
 use super::apply::{Change, service_key};
-use crate::claim;
+use crate::claims::rules;
 
 /// A refusal, with its end on our own clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -185,7 +185,7 @@ impl View {
         };
         let Some(refusal) = record.read_as::<Refusal>() else { return Change::Unreadable };
         let rest = Duration::from_millis(refusal.until.0.saturating_sub(wall.0));
-        let until = now + rest.min(claim::refusal_backoff(refusal.count));
+        let until = now + rest.min(rules::refusal_backoff(refusal.count));
         let replica = refusal.replica.clone();
         self.set_refusal(node, &replica, Some(RefusalView::new(refusal, until)));
         Change::Refusal(replica)

@@ -332,7 +332,7 @@ mod tests {
     use dunlin_gossip::time::Wall;
 
     use super::*;
-    use crate::alone;
+    use crate::test_node;
     use crate::view::dependency::tests::waiting;
 
     #[test]
@@ -360,11 +360,11 @@ mod tests {
         let among = Tail(0);
         let mut failure = Failure { attempt: at, replica, revision: new, node: node(1), reason, at: Wall(0), among };
         view.rollouts.failed.insert(key.clone(), [(register.clone(), failure.clone())].into());
-        view.set_header(node(1), Some(Arc::new(alone::header())));
+        view.set_header(node(1), Some(Arc::new(test_node::header())));
         view.weigh_failures();
         assert_eq!(view.services()[&key].revision, old, "the only node that is known has failed it");
         for n in 2..=4 {
-            view.set_header(node(n), Some(Arc::new(alone::header())));
+            view.set_header(node(n), Some(Arc::new(test_node::header())));
         }
         assert_eq!(view.weigh_failures().len(), 1);
         assert_eq!(view.services()[&key].revision, new, "one of four is borne");
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(view.weigh_failures().len(), 1);
         assert_eq!(view.services()[&key].revision, old, "one of three is not borne");
         for n in 5..=9 {
-            view.set_header(node(n), Some(Arc::new(alone::header())));
+            view.set_header(node(n), Some(Arc::new(test_node::header())));
         }
         assert!(view.weigh_failures().is_empty(), "what failed does not come back because others join");
     }

@@ -12,7 +12,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::Change;
 use super::{InForce, View};
-use crate::place::{self, Homes, Misfit};
+use crate::placement::{self, Homes, Misfit};
 use crate::storage::FoundHome;
 
 impl View {
@@ -52,7 +52,7 @@ impl View {
 
     /// Why a replica cannot be on a node, if its data is on another.
     pub(crate) fn data_elsewhere(&self, replica: &ReplicaKey, spec: &ServiceSpec, node: NodeId) -> Option<Misfit> {
-        place::elsewhere((replica, spec), node, |volume| self.volumes.get(volume).map(|home| home.node))
+        placement::elsewhere((replica, spec), node, |volume| self.volumes.get(volume).map(|home| home.node))
     }
 
     /// True if a node's claim on a replica counts: it stands, and no other node has the data.

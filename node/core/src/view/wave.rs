@@ -18,7 +18,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 
 use super::apply::{Change, reading, service_key};
 use super::{InForce, Register, View};
-use crate::skip;
+use crate::poison;
 
 /// All that is known of waves.
 #[derive(Clone, Debug, Default)]
@@ -53,7 +53,7 @@ impl View {
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
-                skip::taste(&service, "read");
+                poison::taste(&service, "read");
                 self.waves.staged.insert(key, reading(record, service));
             }
             None => drop(self.waves.staged.remove(&key)),

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Ack, Exit, OrderEdit, ProblemKind, Reply, Request, RequestId, Written};
+use dunlin_core::contract::{Ack, Exit, OrderEdit, ProblemKind, Reply, Request, RequestId, Written};
 use dunlin_core::query;
-use dunlin_gossip::face::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, ServiceName, Token, TokenId};

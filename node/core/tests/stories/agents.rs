@@ -1,7 +1,7 @@
 //! Agents and nodes that die, come back, fail or leave, and what becomes of their work.
 
 use dunlin_core::Node;
-use dunlin_core::face::DriverEvent;
+use dunlin_core::contract::DriverEvent;
 use dunlin_gossip::engine::owed_copy;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{AllocId, Job, Prefer};
@@ -383,7 +383,7 @@ fn a_failed_disk_ends_acceptance() {
 
 #[test]
 fn each_change_of_a_member_is_told_with_its_reason() {
-    use dunlin_gossip::face::{MemberReason, MemberState};
+    use dunlin_gossip::contract::{MemberReason, MemberState};
     let mut flock = Flock::new(2);
     let told = |f: &Flock| -> Vec<(MemberState, MemberReason)> {
         f.hosts[0].events.iter().filter_map(|event| event.member).collect()
@@ -437,7 +437,7 @@ fn a_newcomer_gets_the_roster_and_a_namesake_is_refused() {
 #[test]
 fn a_renamed_node_gives_its_old_name_back_and_keeps_the_new_one() {
     use dunlin_core::query;
-    use dunlin_gossip::face::MemberState;
+    use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::NodeName;
 
     let mut flock = Flock::new(2);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::cron::parse;
-use dunlin_core::face::{Ack, Input, OrderEdit, Request, StartSpec};
+use dunlin_core::contract::{Ack, Input, OrderEdit, Request, StartSpec};
+use dunlin_core::jobs::cron::parse;
 use dunlin_core::query::ask::{self, Change};
 use dunlin_core::query::{self, ServiceRow};
 use dunlin_gossip::id::NodeId;

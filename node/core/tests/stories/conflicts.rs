@@ -2,7 +2,7 @@
 
 use crate::flock::{Flock, id, key, service, stack};
 use crate::refused;
-use dunlin_core::face::{Ack, OrderEdit, Reply, Request};
+use dunlin_core::contract::{Ack, OrderEdit, Reply, Request};
 use dunlin_core::query::{self, ConflictRow};
 use dunlin_gossip::model::{
     ContainerFile, ContainerOption, Content, Image, Mode, NodeOrders, RolloutPolicy, Service, UpdatePolicy, Workload,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dunlin_core::cron::parse;
-use dunlin_core::face::{Ack, Exit, Reply, Request};
+use dunlin_core::contract::{Ack, Exit, Reply, Request};
+use dunlin_core::jobs::cron::parse;
 use dunlin_core::query::{self, ServiceRow};
 use dunlin_gossip::model::{
     Constraint, ConstraintOp, Cron, Job, Missed, Mode, Overlap, Prefer, RestartCondition, Service, Slot,

@@ -1,6 +1,6 @@
 //! Services that go after others: in their order at first, and never held up by what has come once.
 
-use dunlin_core::face::{Ack, Exit, OrderEdit, ProblemKind, Request, RolloutOrder, StartSpec};
+use dunlin_core::contract::{Ack, Exit, OrderEdit, ProblemKind, Request, RolloutOrder, StartSpec};
 use dunlin_core::query::{self, ask};
 use dunlin_gossip::model::{
     Behind, Dependency, HealthCheck, Job, Later, Mode, Probe, Resources, RestartCondition, RolloutPolicy, Service,

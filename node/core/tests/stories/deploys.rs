@@ -1,7 +1,7 @@
 //! From a deploy to what runs: kept, claimed, started, named, scaled, replaced, removed.
 
 use dunlin_core::query;
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::wire::{Class, Record, RecordId};
 
 use super::*;

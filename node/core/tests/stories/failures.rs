@@ -1,6 +1,6 @@
 //! What people are told about a replica that failed.
 
-use dunlin_core::face::DriverEvent;
+use dunlin_core::contract::DriverEvent;
 use dunlin_core::query;
 use dunlin_gossip::model::{DriverKind, Image, Service, Workload};
 

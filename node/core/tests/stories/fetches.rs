@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::{DriverEvent, Input};
+use dunlin_core::contract::{DriverEvent, Input};
 use dunlin_core::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
     Behind, Dependency, DriverKind, FailureAction, Image, Later, Mode, RolloutPolicy, Service, ServiceName, Starting,

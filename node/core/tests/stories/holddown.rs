@@ -1,6 +1,6 @@
 //! Placement holds back where a node was lost while its flock was not, and nowhere else.
 
-use dunlin_core::face::Input;
+use dunlin_core::contract::Input;
 use dunlin_gossip::time::Duration;
 
 use crate::flock::{Flock, service};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_core::face::{Ack, Exit, OrderEdit, ProblemKind, Reply, Request, StartSpec};
+use dunlin_core::contract::{Ack, Exit, OrderEdit, ProblemKind, Reply, Request, StartSpec};
 use dunlin_core::query::{self, AllocationRow, ServiceRow, ask};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};

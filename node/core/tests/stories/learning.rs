@@ -1,6 +1,6 @@
 //! What authors do not state is learnt from use: seen by everybody, never at the cost of what runs or waits.
 
-use dunlin_core::face::{DriverEvent, Input};
+use dunlin_core::contract::{DriverEvent, Input};
 use dunlin_core::query::{self, AllocationRow, ask};
 use dunlin_gossip::model::{AllocId, Resources, Service};
 use dunlin_gossip::time::Duration;

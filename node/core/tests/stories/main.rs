@@ -36,15 +36,15 @@ mod workloads;
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request};
-use dunlin_gossip::face::GossipInput;
+use dunlin_core::contract::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request};
+use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::model::{
     Constraint, ConstraintOp, HealthCheck, Mode, Probe, Resources, RestartCondition, RosterEntry,
 };
 use dunlin_gossip::time::Duration;
 use flock::{Flock, id, key, service, stack};
 
-fn written(reply: &Reply) -> &dunlin_core::face::Written {
+fn written(reply: &Reply) -> &dunlin_core::contract::Written {
     match reply {
         Reply::Written(written) => written,
         other => panic!("{other:?}"),

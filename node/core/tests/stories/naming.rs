@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dunlin_core::face::{Ack, OrderEdit, ProblemKind, Request};
+use dunlin_core::contract::{Ack, OrderEdit, ProblemKind, Request};
 use dunlin_core::query;
 use dunlin_gossip::model::{
     Canary, ContainerOption, DriverKind, HealthCheck, Image, Mode, Probe, Promotion, Protocol, RolloutPolicy, Service,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::{Ack, OrderEdit, Request};
+use dunlin_core::contract::{Ack, OrderEdit, Request};
 use dunlin_gossip::model::{Constraint, ConstraintOp, HealthCheck, Probe, Taint, Toleration};
 
 use super::flock::{Flock, id, service};

@@ -1,6 +1,6 @@
 //! Services that use the network namespace or the volumes of a peer on their node.
 
-use dunlin_core::face::{Exit, StartSpec};
+use dunlin_core::contract::{Exit, StartSpec};
 use dunlin_gossip::model::{
     Affinity, Constraint, ContainerOption, DriverKind, Image, Peer, RestartCondition, Service, ServiceName,
     VolumesFrom, Workload,

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use dunlin_core::face::{Ack, AddressReport, DriverEvent, Input, Reply, Request};
+use dunlin_core::contract::{Ack, AddressReport, DriverEvent, Input, Reply, Request};
 use dunlin_core::query::AllocationRow;
 use dunlin_gossip::model::{
     Constraint, DriverKind, HostAddresses, Image, RestartCondition, Service, ServiceName, StackName, Workload,

@@ -1,7 +1,7 @@
 //! A deploy races with a scaling, a restart, a rollback or another deploy at another node.
 
 use dunlin_core::Node;
-use dunlin_core::face::{Ack, Request, RolloutOrder, Written};
+use dunlin_core::contract::{Ack, Request, RolloutOrder, Written};
 use dunlin_core::query;
 use dunlin_gossip::model::{Mode, Service};
 use dunlin_gossip::time::Duration;

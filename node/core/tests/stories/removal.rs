@@ -1,8 +1,8 @@
 //! Removing a node for good: its work moves, it stops what it runs and ends, and no later boot of it gets anywhere.
 
-use dunlin_core::face::{Ack, ProblemKind, Reply, Request};
+use dunlin_core::contract::{Ack, ProblemKind, Reply, Request};
 use dunlin_core::query;
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::Prefer;
 use dunlin_gossip::time::Duration;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::{Ack, DeployOptions, ProblemKind, Reply, Request};
+use dunlin_core::contract::{Ack, DeployOptions, ProblemKind, Reply, Request};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 

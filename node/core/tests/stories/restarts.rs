@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_core::cron::parse;
-use dunlin_core::face::{Ack, Exit, ProblemKind, Reply, Request, RolloutOrder};
+use dunlin_core::contract::{Ack, Exit, ProblemKind, Reply, Request, RolloutOrder};
+use dunlin_core::jobs::cron::parse;
 use dunlin_core::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
     Behind, Canary, Cron, Dependency, FailureAction, Job, Later, Mode, Promotion, RestartCondition, RevisionId,

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_core::face::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request, RequestId, RolloutOrder};
+use dunlin_core::contract::{Ack, Exit, Input, OrderEdit, ProblemKind, Reply, Request, RequestId, RolloutOrder};
 use dunlin_core::query::{self, RolloutRow, ask};
-use dunlin_gossip::face::GossipInput;
+use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, Generation};
 use dunlin_gossip::model::{

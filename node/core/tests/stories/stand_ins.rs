@@ -1,6 +1,6 @@
 //! Scaling down while a replica that stays does not work.
 
-use dunlin_core::face::{Ack, Exit, Request};
+use dunlin_core::contract::{Ack, Exit, Request};
 use dunlin_gossip::model::RestartCondition;
 use dunlin_gossip::time::Duration;
 

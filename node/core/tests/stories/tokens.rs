@@ -1,6 +1,6 @@
 //! Tokens with a limit of uses: counted from admissions, by every node for itself.
 
-use dunlin_core::face::{Ack, ProblemKind, Reply, Request};
+use dunlin_core::contract::{Ack, ProblemKind, Reply, Request};
 use dunlin_core::query;
 use dunlin_gossip::model::{RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Wall};

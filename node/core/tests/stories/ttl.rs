@@ -1,6 +1,6 @@
 //! What stops runs on for those who still have its address, as long as its service's names say that it may be kept.
 
-use dunlin_core::face::{Ack, OrderEdit, ProblemKind, Request};
+use dunlin_core::contract::{Ack, OrderEdit, ProblemKind, Request};
 use dunlin_gossip::model::{Behind, Constraint, ConstraintOp, Later, Mode, Naming, Prefer, Service};
 use dunlin_gossip::time::Duration;
 

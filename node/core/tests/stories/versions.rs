@@ -1,8 +1,8 @@
 //! Nodes of two versions in one flock: each reads what it knows, keeps what it does not, and says who may edit it.
 
-use dunlin_core::face::{Ack, OrderEdit, ProblemKind, Reply, Request};
+use dunlin_core::contract::{Ack, OrderEdit, ProblemKind, Reply, Request};
+use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Gossip;
-use dunlin_gossip::face::GossipInput;
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::{Grasp, RecordId, WireVersion, rehearsal};
 
@@ -114,7 +114,7 @@ fn nothing_reaches_a_node_that_it_does_not_speak() {
     // What speaks the next version without being asked to is dropped and counted.
     let (link, _) = gossip(&flock, 2).links().next().expect("a link");
     let frame = GossipInput::Frame { link, frame: vec![2, 0, 0, 0, 2, 13, 7].into() };
-    flock.later(2, Duration::ZERO, dunlin_core::face::Input::Gossip(frame));
+    flock.later(2, Duration::ZERO, dunlin_core::contract::Input::Gossip(frame));
     flock.run(Duration::from_secs(1));
     assert_eq!(gossip(&flock, 2).foreign_frames(), 1);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_core::face::Exit;
+use dunlin_core::contract::Exit;
 use dunlin_gossip::model::{Constraint, ConstraintOp, Job, Mode, RestartCondition, Service};
 use dunlin_gossip::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::face::{Ack, Exit, Reply, Request, RolloutOrder};
+use dunlin_core::contract::{Ack, Exit, Reply, Request, RolloutOrder};
 use dunlin_core::query::{self, WaveRow};
 use dunlin_gossip::model::{Job, Mode, RestartCondition, Service, ServiceName, Share, Waves};
 use dunlin_gossip::time::Duration;

@@ -1,6 +1,6 @@
 //! What runs and ends, or falls ill, and how it is brought back.
 
-use dunlin_core::face::DriverEvent;
+use dunlin_core::contract::DriverEvent;
 use dunlin_gossip::model::{DriverKind, Image, Job, Prefer, Service, Workload};
 
 use super::*;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use self::rows::{ROWS, Reading, Row};
 use crate::cli::{check_nodes, fits, run_made};
 use crate::scenario::{Scenario, parse};
-use crate::watch::Watch;
+use crate::trace::progress::Watch;
 
 /// All rows run with it.
 const SEED: u64 = 1;

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use dunlin_gossip::limits::MAX_REPLICAS;
 
-use crate::measure::Sample;
 use crate::report::json::Outcome;
+use crate::trace::measure::Sample;
 
 /// One row: a world, and what is read off it.
 pub(super) struct Row {

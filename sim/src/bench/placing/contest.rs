@@ -1,7 +1,7 @@
 //! How nodes compete for a task, with something left out or weighed otherwise: to measure what each part of the order is worth.
 //! Scores are those of placement itself; nothing here reckons one.
 
-use dunlin_core::place::{Asking, DEVICE_PARTS, Fitted, Ground, K, Score, rank};
+use dunlin_core::placement::{Asking, DEVICE_PARTS, Fitted, Ground, K, Score, rank};
 use dunlin_gossip::model::Resources;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dunlin_core::place::{Candidate, Ground, Mix, Room, Scene, Waiting, device, order_key};
+use dunlin_core::placement::{Candidate, Ground, Mix, Room, Scene, Waiting, device, order_key};
 use dunlin_gossip::model::{DeviceHold, ReplicaKey, Resources, ServiceKey, ServiceName, ServiceSpec, Slot, StackName};
 use dunlin_gossip::rng::Rng;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use dunlin_core::place::{device, rank};
+use dunlin_core::placement::{device, rank};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{

@@ -10,7 +10,7 @@ mod csv;
 mod flock;
 pub(crate) mod list;
 
-use dunlin_core::place::Mix;
+use dunlin_core::placement::Mix;
 use dunlin_gossip::model::{ServiceSpec, Strategy};
 use dunlin_gossip::rng::Seed;
 use serde::Serialize;

@@ -11,11 +11,11 @@ use dunlin_gossip::rng::Rng;
 use dunlin_gossip::time::Duration;
 
 use super::FIRST;
-use crate::queue::{MS, Nanos, SECOND};
 use crate::scenario::{
     Action, Count, NodeLine, Order, Ordered, RolloutWord, Scenario, ServiceLine, Step, Target, modelled, policy,
 };
-use crate::workload::Behaviour;
+use crate::world::queue::{MS, Nanos, SECOND};
+use crate::world::workload::Behaviour;
 
 /// From the first deploy until claims reserve what use has shown.
 const LEARNS: Nanos = 340 * SECOND;
@@ -48,7 +48,7 @@ pub(super) fn differ(scenario: &mut Scenario, mut rng: Rng) {
     };
     scenario.nodes = vec![node(some, scenario.capacity, &[("disk", "ssd")]), node(scenario.hosts - some, small, &[])];
     let Some(line) = scenario.services.first_mut() else { return };
-    let mut service = crate::operator::service(line, 0, 1);
+    let mut service = crate::operators::service(line, 0, 1);
     match rng.below(3) {
         0 => service.spec.constraints = on_ssd(),
         1 => service.spec.placing.spread = vec!["zone".to_owned()],
@@ -69,7 +69,7 @@ pub(super) fn rules(scenario: &mut Scenario, mut rng: Rng) {
     let Some(index) = scenario.services.iter().position(is_plain) else { return };
     let other = scenario.services.iter().enumerate().find(|(at, _)| *at != index).map(|(_, line)| line.name.clone());
     let Some(line) = scenario.services.get_mut(index) else { return };
-    let mut service = crate::operator::service(line, 0, 1);
+    let mut service = crate::operators::service(line, 0, 1);
     let (spec, mut devices) = (&mut service.spec, Vec::new());
     let other = other.and_then(|name| ServiceName::new(&name).ok());
     let by = |anti, weight| {
@@ -139,7 +139,7 @@ pub(super) fn ratios(services: &mut [ServiceLine], mut rng: Rng) {
 pub(super) fn patience(services: &mut [ServiceLine], mut rng: Rng) {
     let is_job = |line: &&mut ServiceLine| line.behaviour.finish_ms > 0 && line.cron.is_none() && line.model.is_none();
     let Some(line) = services.iter_mut().find(is_job).filter(|_| rng.below(2) == 0) else { return };
-    let mut service = crate::operator::service(line, 0, 1);
+    let mut service = crate::operators::service(line, 0, 1);
     if let Mode::Job(job) = &mut service.mode {
         job.backoff_limit = pick(&mut rng, &[0, 2, 4]);
         job.timeout = pick(&mut rng, &[None, Some(Duration::from_secs(4))]);
@@ -211,7 +211,7 @@ pub(super) fn chores(scenario: &mut Scenario, mut rng: Rng) {
         reserve: Resources { cpu_milli: 50, memory_bytes: 32 << 20 },
         ..Behaviour::default()
     };
-    let mut service = crate::operator::service(&ServiceLine { behaviour, ..ServiceLine::plain("chore", 1) }, 0, 1);
+    let mut service = crate::operators::service(&ServiceLine { behaviour, ..ServiceLine::plain("chore", 1) }, 0, 1);
     let mut job = Job { backoff_limit: u32::MAX, ..Job::default() };
     if rng.below(2) == 0 {
         job.backoff_limit = pick(&mut rng, &[0, 2, 4]);
@@ -256,12 +256,12 @@ mod tests {
     use dunlin_gossip::rng::Seed;
 
     use super::*;
-    use crate::host::Host;
-    use crate::inside;
-    use crate::operator::service_key;
+    use crate::check::node_view;
+    use crate::operators::service_key;
     use crate::scenario::{parse, service_line};
-    use crate::swarm::draw;
+    use crate::search::swarm::draw;
     use crate::world::World;
+    use crate::world::host::Host;
 
     /// The seeds of the gate.
     fn drawn() -> impl Iterator<Item = Scenario> {
@@ -300,7 +300,7 @@ mod tests {
             let service = service_key(&line.name).ok_or("a name")?;
             let has_ended = |host: &Host| {
                 let replica = ReplicaKey { service: service.clone(), slot: Slot::Node(host.id) };
-                host.node.as_ref().is_some_and(|node| inside::is_finished(node, &replica))
+                host.node.as_ref().is_some_and(|node| node_view::is_finished(node, &replica))
             };
             assert!(world.hosts.iter().all(has_ended), "{text}{:?}", world.operator.refused);
             assert_eq!(world.checks.violations, [], "{text}");

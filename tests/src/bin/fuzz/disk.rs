@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_agent::disk::Disk;
-use dunlin_gossip::face::{PersistOp, PersistSeq};
+use dunlin_gossip::contract::{PersistOp, PersistSeq};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
 use dunlin_gossip::rng::{Rng, Seed};

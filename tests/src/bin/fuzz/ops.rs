@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dunlin_gossip::face::PersistOp;
+use dunlin_gossip::contract::PersistOp;
 use dunlin_gossip::id::{Actor, Generation, NodeId};
 use dunlin_gossip::model::{
     AllocId, Asker, NodeHeader, NodeName, Platform, Removal, RemovalKind, Resources, ServiceKey, ServiceName,

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use dunlin_gossip::engine::{Gossip, GossipConfig, Timing};
-use dunlin_gossip::face::{
+use dunlin_gossip::contract::{
     Boot, FrameClass, GossipEvent, GossipInput, GossipOutput, GossipOutputs, LinkId, MemberState, PersistOp,
 };
+use dunlin_gossip::engine::{Gossip, GossipConfig, Timing};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{

@@ -1,7 +1,7 @@
 //! A node that was removed: dropped by all, told so, and never gossiped back by those who had not heard.
 
 use super::*;
-use crate::face::REMOVED;
+use crate::contract::REMOVED;
 use crate::model::{AllocId, Asker, Removal, RemovalKind};
 
 pub(super) fn revoke(world: &mut World, by: u8, who: u8) {

@@ -1,7 +1,7 @@
 //! An event as the API serves it.
 
-use dunlin_core::face::{Event, EventKind};
-use dunlin_gossip::face::{MemberReason, MemberState, NoticeLevel};
+use dunlin_core::contract::{Event, EventKind};
+use dunlin_gossip::contract::{MemberReason, MemberState, NoticeLevel};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::face::StartFailure;
+use dunlin_core::contract::StartFailure;
 use dunlin_gossip::model::AllocId;
 
-use super::docker::{self, Engine};
+use super::engine::{self, Engine};
 use super::guard::Guards;
 
 /// How often an engine that answers is asked for what earlier agents left.
@@ -13,14 +13,14 @@ const ADOPT_TRIES: u32 = 3;
 
 /// The last container of each allocation. If the engine is there and does not say by then, those that ran when the last
 /// agent ended count as running, and nothing runs under a lease any more.
-pub(super) async fn find_containers(
+pub(in crate::driver) async fn find_containers(
     engine: &Engine,
     guards: &Guards,
     until: tokio::time::Instant,
-) -> Vec<docker::Found> {
+) -> Vec<engine::Found> {
     let listed = async {
         while engine.is_silent() {
-            engine.look(docker::PING).await;
+            engine.look(engine::PING).await;
         }
         for _ in 0..ADOPT_TRIES {
             match engine.list(None).await {
@@ -34,7 +34,7 @@ pub(super) async fn find_containers(
     let is_there = match tokio::time::timeout_at(until, listed).await {
         Ok(Ok(found)) => {
             // By allocation and attempt: the last one stays.
-            let last: BTreeMap<AllocId, docker::Found> = found.into_iter().map(|found| (found.alloc, found)).collect();
+            let last: BTreeMap<AllocId, engine::Found> = found.into_iter().map(|found| (found.alloc, found)).collect();
             return last.into_values().collect();
         }
         Ok(Err(is_there)) => is_there,

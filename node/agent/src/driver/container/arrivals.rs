@@ -7,12 +7,12 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use bollard::Docker;
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::VolumeName;
 use tokio::fs;
 
-use super::docker::Engine;
+use super::engine::Engine;
 use super::report::{self, Activity};
 
 impl Engine {
@@ -21,7 +21,7 @@ impl Engine {
     }
 
     /// Notes whether a volume or folder is arriving.
-    pub(super) async fn set_arriving(&self, name: &VolumeName, is_arriving: bool) {
+    pub(in crate::driver) async fn set_arriving(&self, name: &VolumeName, is_arriving: bool) {
         let noted: io::Result<()> = match is_arriving {
             true => fs::create_dir_all(self.place.arriving()).await.and(fs::write(self.arrival(name), &name.0).await),
             false => fs::remove_file(self.arrival(name)).await,
@@ -32,7 +32,11 @@ impl Engine {
     }
 
     /// Refuses a start while something else writes to data that is arriving.
-    pub(super) async fn await_arrivals(&self, docker: &Docker, spec: &StartSpec) -> Result<(), StartFailure> {
+    pub(in crate::driver) async fn await_arrivals(
+        &self,
+        docker: &Docker,
+        spec: &StartSpec,
+    ) -> Result<(), StartFailure> {
         for name in &spec.data {
             if !fs::try_exists(self.arrival(name)).await.unwrap_or_default() {
                 continue;

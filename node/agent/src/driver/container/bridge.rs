@@ -7,7 +7,7 @@ use bollard::Docker;
 use bollard::errors::Error;
 use bollard::query_parameters::InspectNetworkOptions;
 
-use super::docker::{call, status};
+use super::engine::{call, status};
 use crate::host;
 
 /// What Docker calls the interface of a network.
@@ -16,7 +16,7 @@ const BRIDGE_OPTION: &str = "com.docker.network.bridge.name";
 /// What is another one once the engine has ended all containers and begun anew: Docker makes that network again then,
 /// and leaves it as it is where containers outlive it. Podman's, which always do, has one id for ever. Empty if there
 /// is no such network, or a proxy before the engine does not show it.
-pub(super) async fn run_of_engine(docker: &Docker) -> Result<String, Error> {
+pub(in crate::driver) async fn run_of_engine(docker: &Docker) -> Result<String, Error> {
     match call(docker.inspect_network("bridge", None::<InspectNetworkOptions>)).await {
         Ok(network) => Ok(network.id.unwrap_or_default()),
         Err(error) if matches!(status(&error), Some(403 | 404)) => Ok(String::new()),
@@ -25,7 +25,7 @@ pub(super) async fn run_of_engine(docker: &Docker) -> Result<String, Error> {
 }
 
 /// The address of this host in that network: Docker's name for it, then Podman's.
-pub(super) async fn find(docker: &Docker) -> Option<IpAddr> {
+pub(in crate::driver) async fn find(docker: &Docker) -> Option<IpAddr> {
     for name in ["bridge", "podman"] {
         if let Ok(network) = call(docker.inspect_network(name, None::<InspectNetworkOptions>)).await {
             let configs = network.ipam.and_then(|ipam| ipam.config).unwrap_or_default();

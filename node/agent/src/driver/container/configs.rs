@@ -10,19 +10,23 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
 use bollard::models::{ContainerCreateBody, Mount};
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::ContainerFile;
 
-use super::docker::Engine;
+use super::engine::Engine;
 use super::resolv::{in_place, share};
-use super::runner::blocking;
+use crate::driver::process::runner::blocking;
 
 /// Others than its owner and group may read a file.
 const READ_BY_ALL: u32 = 0o004;
 
 impl Engine {
     /// Writes the files of a container, and has them mounted.
-    pub(super) async fn give(&self, spec: &StartSpec, body: &mut ContainerCreateBody) -> Result<(), StartFailure> {
+    pub(in crate::driver) async fn give(
+        &self,
+        spec: &StartSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<(), StartFailure> {
         let files: Vec<ContainerFile> = spec.workload.files().cloned().collect();
         if files.is_empty() {
             return Ok(());

@@ -15,21 +15,21 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{FileTree, ServiceKey, ServiceName, StackName};
 
-use super::place::{Place, make_private};
 use super::shipments::write_tree;
+use crate::driver::files::{Place, make_private};
 use crate::storage::disk::read_at_most;
 
 const DELIVERED: &str = "delivered";
 const STAGED: &str = "staged";
 
 /// Held while a copy or a seed is written or removed: several replicas may start at once.
-pub(super) fn lock() -> MutexGuard<'static, ()> {
+pub(in crate::driver) fn lock() -> MutexGuard<'static, ()> {
     static WRITING: Mutex<()> = Mutex::new(());
     WRITING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Brings the copy of the file that a service mounts at `target` up to date, and links it to `to`.
-pub(super) fn link(
+pub(in crate::driver) fn link(
     place: &Place,
     (service, target): (&ServiceKey, &str),
     file: &FileTree,
@@ -50,7 +50,7 @@ pub(super) fn link(
 }
 
 /// The copies of a stack that containers have changed.
-pub(super) fn changed(place: &Place, stack: &StackName) -> Vec<ChangedCopy> {
+pub(in crate::driver) fn changed(place: &Place, stack: &StackName) -> Vec<ChangedCopy> {
     let _alone = lock();
     let mut changed = Vec::new();
     for folder in entries(&place.copies().join(stack.as_str())) {
@@ -62,7 +62,7 @@ pub(super) fn changed(place: &Place, stack: &StackName) -> Vec<ChangedCopy> {
 }
 
 /// Removes the unchanged copies that no allocation uses.
-pub(super) fn sweep(place: &Place) -> io::Result<()> {
+pub(in crate::driver) fn sweep(place: &Place) -> io::Result<()> {
     let _alone = lock();
     for folder in entries(&place.copies()).flat_map(|stack| entries(&stack)) {
         for copy in copies_in(&folder) {

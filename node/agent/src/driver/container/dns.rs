@@ -12,19 +12,19 @@ use dunlin_gossip::model::ContainerOption;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::docker::{AGAIN, Engine, call, status};
-use crate::resolvers::{PORT, ResolvConf};
+use super::engine::{AGAIN, Engine, call, status};
+use crate::dns::resolvers::{PORT, ResolvConf};
 
 /// The resolver settings among a container's options.
 #[derive(Default, Debug)]
-pub(super) struct DnsSettings<'a> {
-    pub(super) servers: &'a [IpAddr],
+pub(in crate::driver) struct DnsSettings<'a> {
+    pub(in crate::driver) servers: &'a [IpAddr],
     search: &'a [String],
     options: &'a [String],
 }
 
 impl<'a> DnsSettings<'a> {
-    pub(super) fn of(options: &'a [ContainerOption]) -> Self {
+    pub(in crate::driver) fn of(options: &'a [ContainerOption]) -> Self {
         let mut settings = Self::default();
         for option in options {
             match option {
@@ -38,7 +38,7 @@ impl<'a> DnsSettings<'a> {
     }
 
     /// Adds the settings to the node's own configuration.
-    pub(super) fn apply(&self, mut conf: ResolvConf) -> ResolvConf {
+    pub(in crate::driver) fn apply(&self, mut conf: ResolvConf) -> ResolvConf {
         if !self.servers.is_empty() {
             // Another node does not know this container, and would forward to its own resolvers.
             conf.servers.truncate(1);
@@ -53,7 +53,7 @@ impl<'a> DnsSettings<'a> {
     }
 
     /// Leaves the settings to the engine, for a container that does not ask this node.
-    pub(super) fn pass_to_engine(&self, host: &mut HostConfig) {
+    pub(in crate::driver) fn pass_to_engine(&self, host: &mut HostConfig) {
         let some = |texts: Vec<String>| (!texts.is_empty()).then_some(texts);
         host.dns = some(self.servers.iter().map(ToString::to_string).collect());
         host.dns_search = some(self.search.to_vec());
@@ -62,16 +62,16 @@ impl<'a> DnsSettings<'a> {
 }
 
 /// A container's entry in the DNS server's table, or the task that is making it. Dropping this removes both.
-pub(super) type Registration = JoinSet<Option<ClientEntry>>;
+pub(in crate::driver) type Registration = JoinSet<Option<ClientEntry>>;
 
 impl Engine {
     /// Tells the DNS server to expect a container, if that has name servers of its own.
-    pub(super) fn expect_dns_client(&self, options: &[ContainerOption]) -> Option<ExpectedClient> {
+    pub(in crate::driver) fn expect_dns_client(&self, options: &[ContainerOption]) -> Option<ExpectedClient> {
         (!DnsSettings::of(options).servers.is_empty()).then(|| self.resolvers.clients().expect_client())
     }
 
     /// Registers a running container's name servers with the DNS server, as soon as the engine reports its address.
-    pub(super) fn register_dns_client(
+    pub(in crate::driver) fn register_dns_client(
         self: &Arc<Self>,
         id: &str,
         options: &[ContainerOption],

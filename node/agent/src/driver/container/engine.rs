@@ -27,7 +27,7 @@ use bollard::query_parameters::{
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
 use bytes::Bytes;
-use dunlin_core::face::{Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{Exit, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{AllocId, Image, Logging, StackName, Workload};
 use futures_util::{Stream, StreamExt};
@@ -37,25 +37,29 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub(crate) use digests::LOOKUP;
 use pulls::Pulls;
 
-use super::place::Place;
-use super::{PublishOn, bridge, cgroup, logging, options, volumes};
-use crate::gpus::{self, Access, Gpu};
-use crate::keep::record;
-use crate::resolvers::Resolvers;
+use super::bridge;
+use super::logging;
+use super::options;
+use super::volumes;
+use crate::dns::resolvers::Resolvers;
+use crate::driver::files::Place;
+use crate::driver::{PublishOn, cgroup};
+use crate::host::gpus::{self, Access, Gpu};
+use crate::keeper::record;
 
 /// An engine that works answers a call within this, even on a busy host.
-pub(super) const CALL: Duration = Duration::from_secs(30);
+pub(in crate::driver) const CALL: Duration = Duration::from_secs(30);
 /// An engine that does not answer a ping within this, twice in a row, is not there.
-pub(super) const PING: Duration = Duration::from_secs(5);
+pub(in crate::driver) const PING: Duration = Duration::from_secs(5);
 /// Before an engine that failed is asked again.
-pub(super) const AGAIN: Duration = Duration::from_millis(500);
+pub(in crate::driver) const AGAIN: Duration = Duration::from_millis(500);
 const LABEL: &str = "dunlin.";
 /// What a specification says that names no other signal: then the image's own counts.
 const ANY_SIGNAL: &str = "SIGTERM";
 
 /// The engine as one node uses it.
 #[derive(Debug)]
-pub(super) struct Engine {
+pub(in crate::driver) struct Engine {
     cluster: ClusterId,
     node: NodeId,
     host: String,
@@ -64,11 +68,11 @@ pub(super) struct Engine {
     publish_on: PublishOn,
     /// The GPUs of this host, by number.
     gpus: Vec<Gpu>,
-    pub(super) resolvers: Arc<Resolvers>,
-    pub(super) place: Place,
-    pub(super) fresh: Mutex<volumes::Fresh>,
+    pub(in crate::driver) resolvers: Arc<Resolvers>,
+    pub(in crate::driver) place: Place,
+    pub(in crate::driver) fresh: Mutex<volumes::Fresh>,
     /// Bounds the health checks that run inside containers at a time.
-    pub(super) checks: Semaphore,
+    pub(in crate::driver) checks: Semaphore,
 }
 
 /// What the last look at it showed.
@@ -83,26 +87,26 @@ struct Seen {
 
 /// A container of this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Found {
-    pub(super) alloc: AllocId,
-    pub(super) attempt: u32,
-    pub(super) id: String,
+pub(in crate::driver) struct Found {
+    pub(in crate::driver) alloc: AllocId,
+    pub(in crate::driver) attempt: u32,
+    pub(in crate::driver) id: String,
     /// Whose services it finds by their bare names.
-    pub(super) stack: Option<StackName>,
-    pub(super) state: State,
+    pub(in crate::driver) stack: Option<StackName>,
+    pub(in crate::driver) state: State,
     /// It may run only under a lease.
-    pub(super) is_leased: bool,
+    pub(in crate::driver) is_leased: bool,
     /// Exit code 0 ends it for good, if its engine has not begun anew since it was made.
-    pub(super) may_be_done: bool,
+    pub(in crate::driver) may_be_done: bool,
     /// The data directory from which it was made ([`Place::data`]); empty if an earlier build made it.
-    pub(super) data: String,
+    pub(in crate::driver) data: String,
     /// In which boot of the host it was made; empty if an earlier build made it.
-    pub(super) boot: String,
+    pub(in crate::driver) boot: String,
 }
 
 /// Where a container stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(in crate::driver) enum State {
     /// Made, and not started yet.
     Made,
     /// Started, and not known to have ended.
@@ -113,7 +117,7 @@ pub(super) enum State {
 
 /// Why a container was not started.
 #[derive(Debug)]
-pub(super) enum NotStarted {
+pub(in crate::driver) enum NotStarted {
     /// Its image is not on this node: pull it and try again.
     NoImage,
     /// Trying again would not help.
@@ -121,13 +125,13 @@ pub(super) enum NotStarted {
 }
 
 /// The engine's address as the environment has it.
-pub(super) fn host_from_environment() -> String {
+pub(in crate::driver) fn host_from_environment() -> String {
     let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
     host.unwrap_or_else(|| "unix:///var/run/docker.sock".to_owned())
 }
 
 impl Engine {
-    pub(super) fn new(
+    pub(in crate::driver) fn new(
         cluster: ClusterId,
         node: NodeId,
         host: String,
@@ -140,7 +144,7 @@ impl Engine {
             tracing::warn!(host, "DOCKER_HOST names no unix socket: containers do not run on this node");
         }
         let (seen, pulls, fresh) = (Mutex::default(), Pulls::new(), Mutex::default());
-        let checks = Semaphore::new(super::MAX_PROBES);
+        let checks = Semaphore::new(crate::driver::MAX_PROBES);
         Self { cluster, node, host, seen, pulls, publish_on, gpus, resolvers, place, fresh, checks }
     }
 
@@ -149,12 +153,12 @@ impl Engine {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn client(&self) -> Result<Docker, StartFailure> {
+    pub(in crate::driver) fn client(&self) -> Result<Docker, StartFailure> {
         self.seen().client.clone().ok_or(StartFailure::NoDriver)
     }
 
     /// True if it answers within this time. One that was there and is merely slow gets a second chance at the next look.
-    pub(super) async fn look(&self, patience: Duration) -> bool {
+    pub(in crate::driver) async fn look(&self, patience: Duration) -> bool {
         let (known, until) = (self.client().ok(), Instant::now() + patience);
         let looked = timeout_at(until, async {
             match &known {
@@ -186,22 +190,22 @@ impl Engine {
     }
 
     /// True if no engine listens right now. A slow engine is not gone.
-    pub(super) async fn is_gone(&self) -> bool {
+    pub(in crate::driver) async fn is_gone(&self) -> bool {
         let Ok(docker) = self.client() else { return true };
         matches!(timeout(PING, docker.ping()).await, Ok(Err(error)) if status(&error).is_none())
     }
 
     /// True if somebody listens there who said nothing at the last look.
-    pub(super) fn is_silent(&self) -> bool {
+    pub(in crate::driver) fn is_silent(&self) -> bool {
         self.seen().silent
     }
 
-    pub(super) fn bridge(&self) -> Option<IpAddr> {
+    pub(in crate::driver) fn bridge(&self) -> Option<IpAddr> {
         self.seen().bridge
     }
 
     /// Makes the container of an attempt; its id. No other container of the allocation may run.
-    pub(super) async fn make(&self, spec: &StartSpec) -> Result<String, NotStarted> {
+    pub(in crate::driver) async fn make(&self, spec: &StartSpec) -> Result<String, NotStarted> {
         let docker = self.client().map_err(NotStarted::Failed)?;
         let bindings = self.port_map(spec).map_err(NotStarted::Failed)?;
         let name = format!("dunlin-{}-{}", spec.alloc, spec.attempt);
@@ -237,7 +241,7 @@ impl Engine {
     }
 
     /// Starts what was made.
-    pub(super) async fn begin(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
+    pub(in crate::driver) async fn begin(&self, id: &str, spec: &StartSpec) -> Result<(), StartFailure> {
         let start = async |docker: Docker| docker.start_container(id, None::<StartContainerOptions>).await;
         let begun = self.long_call(&self.client()?, start).await;
         begun.map_err(|error| refused(&error, spec))
@@ -321,7 +325,7 @@ impl Engine {
     }
 
     /// Comes back when a container has ended, however long that takes and whether or not the engine restarts meanwhile.
-    pub(super) async fn end(&self, id: &str) -> Exit {
+    pub(in crate::driver) async fn end(&self, id: &str) -> Exit {
         loop {
             if let Ok(docker) = self.client() {
                 let mut waiting = std::pin::pin!(docker.wait_container(id, None::<WaitContainerOptions>));
@@ -338,7 +342,7 @@ impl Engine {
 
     /// Sends a signal, for SIGTERM the one that the container is to be stopped by; false if the engine did not take it. A
     /// container that has ended or is gone needs none.
-    pub(super) async fn signal(&self, id: &str, signal: &str) -> bool {
+    pub(in crate::driver) async fn signal(&self, id: &str, signal: &str) -> bool {
         let Ok(docker) = self.client() else { return false };
         let sent = async {
             let mut own = None;
@@ -360,7 +364,7 @@ impl Engine {
 
     /// Ends and removes a container, its anonymous volumes included; false if it may still be there. That one is found
     /// by the next look for containers that nobody claims.
-    pub(super) async fn remove(&self, id: &str) -> bool {
+    pub(in crate::driver) async fn remove(&self, id: &str) -> bool {
         let Ok(docker) = self.client() else { return false };
         let options = RemoveContainerOptionsBuilder::default().force(true).v(true).build();
         match call(docker.remove_container(id, Some(options))).await {
@@ -373,7 +377,7 @@ impl Engine {
     }
 
     /// Containers of this node, running or not: all, or an allocation's; by allocation and attempt.
-    pub(super) async fn list(&self, alloc: Option<AllocId>) -> Result<Vec<Found>, StartFailure> {
+    pub(in crate::driver) async fn list(&self, alloc: Option<AllocId>) -> Result<Vec<Found>, StartFailure> {
         let docker = self.client()?;
         let mut labels = vec![format!("{LABEL}cluster={}", self.cluster), format!("{LABEL}node={}", self.node)];
         labels.extend(alloc.map(|alloc| format!("{LABEL}alloc={alloc}")));
@@ -386,7 +390,7 @@ impl Engine {
 
     /// How a container ended; none while it runs. An error if the engine does not say. What it tells to end as it goes
     /// down may end with code 0, and was not done.
-    pub(super) async fn ended(&self, id: &str) -> Result<Option<Exit>, StartFailure> {
+    pub(in crate::driver) async fn ended(&self, id: &str) -> Result<Option<Exit>, StartFailure> {
         let docker = self.client()?;
         match call(self.inspect(&docker, id)).await {
             Ok(container) => {
@@ -415,7 +419,7 @@ impl Engine {
     }
 
     /// A container's output.
-    pub(super) fn output(
+    pub(in crate::driver) fn output(
         &self,
         id: &str,
         follow: bool,
@@ -430,12 +434,12 @@ impl Engine {
 }
 
 /// Without a tag the API would pull every one there is.
-pub(super) fn reference(image: &str) -> String {
+pub(in crate::driver) fn reference(image: &str) -> String {
     let tagged = image.rsplit('/').next().is_some_and(|last| last.contains([':', '@']));
     if tagged { image.to_owned() } else { format!("{image}:latest") }
 }
 
-pub(super) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+pub(in crate::driver) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     timeout(CALL, call).await.unwrap_or(Err(Error::RequestTimeoutError))
 }
 
@@ -443,7 +447,7 @@ fn exit(code: i64) -> Exit {
     i32::try_from(code).map_or(Exit::Lost, Exit::Code)
 }
 
-pub(super) fn status(error: &Error) -> Option<u16> {
+pub(in crate::driver) fn status(error: &Error) -> Option<u16> {
     match error {
         Error::DockerResponseServerError { status_code, .. } => Some(*status_code),
         _ => None,
@@ -457,7 +461,7 @@ fn text(error: &Error) -> String {
     }
 }
 
-pub(super) fn unanswered(error: &Error) -> String {
+pub(in crate::driver) fn unanswered(error: &Error) -> String {
     match error {
         Error::RequestTimeoutError => format!("the container engine did not answer within {CALL:?}"),
         other => format!("the container engine refused: {}", text(other)),

@@ -11,18 +11,18 @@ use bollard::errors::Error;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
 use bollard::query_parameters::StatsOptionsBuilder;
-use dunlin_core::face::EXEC_START_PATIENCE;
+use dunlin_core::contract::EXEC_START_PATIENCE;
 use dunlin_gossip::model::AllocId;
 use futures_util::{Stream, StreamExt};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::docker::{Engine, State, call, unanswered};
-use super::session::{self, Client, GONE, Input};
-use super::usage::Seen;
-use super::{AROUND_PROBE, probe};
+use super::engine::{Engine, State, call, unanswered};
 use crate::api::session::{ExecBody, Frame, Size};
+use crate::driver::session::{self, Client, GONE, Input};
+use crate::driver::usage::Seen;
+use crate::driver::{AROUND_PROBE, probe};
 
 /// What is kept of a command's output, to say what went wrong.
 const MAX_OUTPUT: usize = 4_096;
@@ -36,7 +36,7 @@ const KILLED: i64 = 137;
 /// Docker cannot turn detaching off: it holds back the sequence's first key until the next one comes, and the default
 /// begins with Ctrl-P. Nobody types this sequence, and few programs use its first key.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-_,ctrl-],ctrl-@,ctrl-],ctrl-_,ctrl-@";
-pub(super) const SILENT: &str = "the container engine does not answer";
+pub(in crate::driver) const SILENT: &str = "the container engine does not answer";
 
 /// What a command says, piece by piece.
 type Said = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
@@ -44,7 +44,12 @@ type Said = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 impl Engine {
     /// Runs the command of a health check inside the container of an allocation, and kills it after `patience`. That
     /// time counts from the command's start: a slow engine says nothing about the container's health.
-    pub(super) async fn check_inside(&self, alloc: AllocId, argv: &[String], patience: Duration) -> Result<(), String> {
+    pub(in crate::driver) async fn check_inside(
+        &self,
+        alloc: AllocId,
+        argv: &[String],
+        patience: Duration,
+    ) -> Result<(), String> {
         let start_by = Instant::now() + EXEC_START_PATIENCE;
         let not_started = || format!("the container engine did not start the command within {EXEC_START_PATIENCE:?}");
         let docker = self.client().map_err(|_| SILENT)?;
@@ -92,7 +97,7 @@ impl Engine {
     }
 
     /// Runs a command that was created, to its end. The error has its name, exit code and last output.
-    pub(super) async fn run(&self, exec: &str, name: &str) -> Result<(), String> {
+    pub(in crate::driver) async fn run(&self, exec: &str, name: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| SILENT)?;
         let started = docker.start_exec(exec, None::<StartExecOptions>).await.map_err(|error| unanswered(&error))?;
         let mut said = Vec::new();
@@ -111,7 +116,7 @@ impl Engine {
     }
 
     /// Runs a command inside the container of an allocation for a client.
-    pub(super) async fn exec(
+    pub(in crate::driver) async fn exec(
         self: &Arc<Self>,
         alloc: AllocId,
         asked: ExecBody,
@@ -167,7 +172,7 @@ impl Engine {
     }
 
     /// What the running container of an allocation has used so far.
-    pub(super) async fn used(&self, alloc: AllocId) -> Option<Seen> {
+    pub(in crate::driver) async fn used(&self, alloc: AllocId) -> Option<Seen> {
         let docker = self.client().ok()?;
         let found = self.list(Some(alloc)).await.ok()?;
         let running = found.last().filter(|found| found.state == State::Running)?;

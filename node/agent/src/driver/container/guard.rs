@@ -1,6 +1,6 @@
 //! The guards of containers that may run only under a lease, as their agent sees them.
 //!
-//! A guard is a process of its own ([`crate::keep::guard`]) that kills the container at the end of the lease, whatever agent and
+//! A guard is a process of its own ([`crate::keeper::guard`]) that kills the container at the end of the lease, whatever agent and
 //! engine do then. It watches before the engine is asked to start the container, so there is no moment at which that runs and
 //! nobody would end it. A running container without a guard is ended by whoever finds it so.
 
@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use dunlin_core::face::StartFailure;
-use dunlin_core::majority::terms::{HELD, KILL};
+use dunlin_core::contract::StartFailure;
+use dunlin_core::lease::terms::{HELD, KILL};
 use dunlin_gossip::time::Instant;
 use futures_util::future::join_all;
 use nix::errno::Errno;
@@ -18,21 +18,21 @@ use nix::unistd::Pid;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use super::exec;
-use super::link::{Link, try_lock};
-use super::place::make_private;
-use super::runner::blocking;
-use crate::clock;
-use crate::keep::guard::{GUARD, GuardSpec};
-use crate::keep::proto::{Ask, Say, Status};
-use crate::keep::{reap, record};
+use crate::driver::files::make_private;
+use crate::driver::process;
+use crate::driver::process::link::{Link, try_lock};
+use crate::driver::process::runner::blocking;
+use crate::host::clock;
+use crate::keeper::guard::{GUARD, GuardSpec};
+use crate::keeper::proto::{Ask, Say, Status};
+use crate::keeper::{reap, record};
 
 /// A guard answers within this, or there is none.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The guards of one node.
 #[derive(Debug)]
-pub(super) struct Guards {
+pub(in crate::driver) struct Guards {
     /// Has a directory for each guard, called as its container's id.
     root: PathBuf,
     /// The program that has the `keep` subcommand.
@@ -43,21 +43,21 @@ pub(super) struct Guards {
 
 /// What a container may run under, and who sees to that.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(in crate::driver) struct Lease {
     until: Instant,
     /// None before the start, and once it is gone.
     guard: Option<Link>,
 }
 
 /// Why a container may not run here under a lease.
-pub(super) fn out_of_reach() -> StartFailure {
+pub(in crate::driver) fn out_of_reach() -> StartFailure {
     let text = "partition: majority needs an agent that can kill what its container engine runs: let it run as root, on the \
                 engine's own host";
     StartFailure::Other(text.to_owned())
 }
 
 impl Guards {
-    pub(super) fn new(data_dir: &Path, keeper: PathBuf, engine: String) -> io::Result<Self> {
+    pub(in crate::driver) fn new(data_dir: &Path, keeper: PathBuf, engine: String) -> io::Result<Self> {
         let root = std::path::absolute(data_dir)?.join("guards");
         make_private(&root)?;
         for dir in fs::read_dir(&root)?.flatten().map(|entry| entry.path()) {
@@ -71,7 +71,7 @@ impl Guards {
     }
 
     /// Sets a guard over a container that was not started yet. Once this is back it watches.
-    pub(super) async fn set(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
+    pub(in crate::driver) async fn set(&self, container: &str, lease: &mut Lease) -> Result<(), StartFailure> {
         if !self.is_in_reach().await {
             return Err(out_of_reach());
         }
@@ -83,7 +83,7 @@ impl Guards {
             record::write(&made, GUARD, &spec)?;
             Ok(lock)
         });
-        let failure = match prepared.await.and_then(|lock| exec::spawn(&self.keeper, "--guard", &dir, lock)) {
+        let failure = match prepared.await.and_then(|lock| process::spawn(&self.keeper, "--guard", &dir, lock)) {
             Err(error) => format!("its guard {keeper} could not be started: {}: {error}", dir.display()),
             Ok(mut guard) => match timeout(PATIENCE, guard.next()).await {
                 Ok(Some(Say::Status(_))) => {
@@ -99,7 +99,7 @@ impl Guards {
     }
 
     /// The lease of a container that runs, if its guard lives and has it in sight.
-    pub(super) async fn find(&self, container: &str) -> Option<Lease> {
+    pub(in crate::driver) async fn find(&self, container: &str) -> Option<Lease> {
         let mut guard = Link::connect(&self.root.join(container)).await.ok()?;
         match timeout(PATIENCE, guard.next()).await.ok()?? {
             Say::Status(Status { pid: 1.., lease: Some(until), .. }) => {
@@ -111,7 +111,7 @@ impl Guards {
 
     /// Ends every container that has a guard, because the engine does not tell which of them run. Comes back once none does, at the
     /// latest when the last lease that an earlier agent can have passed on is over.
-    pub(super) async fn end_all(&self) {
+    pub(in crate::driver) async fn end_all(&self) {
         let root = self.root.clone();
         let dirs = blocking(move || Ok(fs::read_dir(root)?.flatten().map(|entry| entry.path()).collect::<Vec<_>>()));
         let ended = join_all(dirs.await.unwrap_or_default().into_iter().map(end));
@@ -132,12 +132,12 @@ impl Guards {
 }
 
 impl Lease {
-    pub(super) const fn new(until: Instant) -> Self {
+    pub(in crate::driver) const fn new(until: Instant) -> Self {
         Self { until, guard: None }
     }
 
     /// It ends then, and no earlier than it would.
-    pub(super) async fn extend(&mut self, until: Instant) {
+    pub(in crate::driver) async fn extend(&mut self, until: Instant) {
         self.until = self.until.max(until);
         if let Some(guard) = &mut self.guard {
             // One that cannot be reached kills at the end that it knows.
@@ -146,12 +146,12 @@ impl Lease {
     }
 
     /// Waits until its guard has killed what there is.
-    pub(super) async fn run_out(&self) {
+    pub(in crate::driver) async fn run_out(&self) {
         sleep(self.until.since(clock::now()) + KILL).await;
     }
 
     /// The container has ended for good: so does its guard.
-    pub(super) async fn over(&mut self) {
+    pub(in crate::driver) async fn over(&mut self) {
         let Some(mut guard) = self.guard.take() else { return };
         let ended = async {
             if guard.ask(Ask::Kill).await.is_ok() {
@@ -181,14 +181,14 @@ async fn end(dir: PathBuf) {
 }
 
 /// Comes back once the guard of a lease is gone. May be dropped at any await.
-pub(super) async fn gone(lease: &mut Option<Lease>) {
+pub(in crate::driver) async fn gone(lease: &mut Option<Lease>) {
     let Some(Lease { guard: Some(guard), .. }) = lease else { return std::future::pending().await };
     while guard.next().await.is_some() {}
     *lease = None;
 }
 
 /// Kills a container as its guard would.
-pub(super) async fn kill_now(container: &str) {
+pub(in crate::driver) async fn kill_now(container: &str) {
     let container = container.to_owned();
     // The engine is asked as well.
     let _whether_it_ran = blocking(move || Ok(reap::kill_container(&container))).await;
@@ -202,8 +202,8 @@ mod tests {
     use tokio::net::UnixListener;
 
     use super::*;
-    use crate::keep::proto::Word;
-    use crate::keep::record::CONTROL;
+    use crate::keeper::proto::Word;
+    use crate::keeper::record::CONTROL;
 
     /// A guard that says this when it is told to end its container.
     async fn told(listener: &UnixListener, pid: u32) -> UnixStream {

@@ -6,12 +6,12 @@ use bollard::models::ExecConfig;
 use dunlin_gossip::model::{ContainerOption, Hook};
 use tokio::time::timeout;
 
-use super::docker::{Engine, call, unanswered};
-use super::inside::SILENT;
-use super::probe;
+use super::engine::{Engine, call, unanswered};
+use super::exec::SILENT;
+use crate::driver::probe;
 
 /// The `post_start` hooks among a container's options.
-pub(super) fn post_start(options: &[ContainerOption]) -> &[Hook] {
+pub(in crate::driver) fn post_start(options: &[ContainerOption]) -> &[Hook] {
     let hooks = options.iter().find_map(|option| match option {
         ContainerOption::PostStart(hooks) => Some(hooks.as_slice()),
         _ => None,
@@ -20,7 +20,7 @@ pub(super) fn post_start(options: &[ContainerOption]) -> &[Hook] {
 }
 
 /// The `pre_stop` hooks among a container's options.
-pub(super) fn pre_stop(options: &[ContainerOption]) -> &[Hook] {
+pub(in crate::driver) fn pre_stop(options: &[ContainerOption]) -> &[Hook] {
     let hooks = options.iter().find_map(|option| match option {
         ContainerOption::PreStop(hooks) => Some(hooks.as_slice()),
         _ => None,
@@ -30,7 +30,7 @@ pub(super) fn pre_stop(options: &[ContainerOption]) -> &[Hook] {
 
 impl Engine {
     /// Runs `post_start` hooks, up to the first that fails.
-    pub(super) async fn run_post_start(&self, id: &str, hooks: &[Hook]) -> Result<(), String> {
+    pub(in crate::driver) async fn run_post_start(&self, id: &str, hooks: &[Hook]) -> Result<(), String> {
         for (number, hook) in hooks.iter().enumerate() {
             if let Err(why) = self.run_hook(id, hook).await {
                 // A container that has ended takes its hook with it. Its own exit is then the event to report.
@@ -42,7 +42,7 @@ impl Engine {
     }
 
     /// Runs `pre_stop` hooks for at most `limit` in all. A failure is logged and does not prevent the stop.
-    pub(super) async fn run_pre_stop(&self, id: &str, hooks: &[Hook], limit: Duration) {
+    pub(in crate::driver) async fn run_pre_stop(&self, id: &str, hooks: &[Hook], limit: Duration) {
         let all = async {
             for (number, hook) in hooks.iter().enumerate() {
                 if let Err(why) = self.run_hook(id, hook).await {

@@ -1,5 +1,5 @@
 //! What an engine does with the output of a container, and what is shown of it. That of processes is kept by their keepers
-//! ([`logs`](super::logs)).
+//! ([`logs`](crate::driver::logs)).
 
 use bollard::container::LogOutput;
 use bollard::errors::Error;
@@ -7,7 +7,7 @@ use bollard::models::HostConfigLogConfig;
 use bytes::Bytes;
 use dunlin_gossip::model::Logging;
 
-use super::docker::{status, unanswered};
+use super::engine::{status, unanswered};
 
 /// The driver that keeps output unless a file says another.
 const USUAL: &str = "json-file";
@@ -15,7 +15,7 @@ const USUAL: &str = "json-file";
 const BOUNDS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "2")];
 
 /// In the words of the engine's API.
-pub(super) fn config(Logging { driver, options }: Logging) -> HostConfigLogConfig {
+pub(in crate::driver) fn config(Logging { driver, options }: Logging) -> HostConfigLogConfig {
     let driver = driver.unwrap_or_else(|| USUAL.to_owned());
     let bounds = BOUNDS.iter().filter(|_| driver == USUAL);
     let bounds = bounds.map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -24,7 +24,7 @@ pub(super) fn config(Logging { driver, options }: Logging) -> HostConfigLogConfi
 }
 
 /// A piece of a container's output; none where that breaks off. An engine that cannot read it back says why in its place.
-pub(super) fn shown(piece: Result<LogOutput, Error>) -> Option<Bytes> {
+pub(in crate::driver) fn shown(piece: Result<LogOutput, Error>) -> Option<Bytes> {
     match piece {
         Ok(piece) => Some(piece.into_bytes()),
         // Docker's answer, and Podman's.

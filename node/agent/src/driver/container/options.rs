@@ -9,14 +9,20 @@ use bollard::models::{
 };
 use dunlin_gossip::model::{BlockIo, ContainerOption, CpuScheduling, EngineDevices, HostDevice, StackName, Ulimit};
 
+use super::logging;
 use super::resolv::in_place;
-use super::{logging, volumes};
+use super::volumes;
 
 /// The security option that is no field of its own: the files of the kernel that engines hide.
 const BARE_KERNEL: &str = "systempaths=unconfined";
 
 /// Says it to the engine, beside what the node has decided. `engine` is the engine's address.
-pub(super) fn set(options: &[ContainerOption], stack: &StackName, engine: &str, body: &mut ContainerCreateBody) {
+pub(in crate::driver) fn set(
+    options: &[ContainerOption],
+    stack: &StackName,
+    engine: &str,
+    body: &mut ContainerCreateBody,
+) {
     let mut host = body.host_config.take().unwrap_or_default();
     for option in options.iter().cloned() {
         set_one(option, (stack, engine), body, &mut host);

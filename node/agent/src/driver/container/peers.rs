@@ -1,14 +1,14 @@
 //! Finds the containers whose namespaces or volumes a new container uses. The core has selected their allocations.
 
 use bollard::models::ContainerCreateBody;
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, ContainerOption, Peer, VolumesFrom};
 
-use super::docker::{Engine, State};
+use super::engine::{Engine, State};
 
 impl Engine {
     /// Adds the ids of a container's peers to the request that creates it.
-    pub(super) async fn join_peers(
+    pub(in crate::driver) async fn join_peers(
         &self,
         spec: &StartSpec,
         body: &mut ContainerCreateBody,

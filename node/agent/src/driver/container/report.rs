@@ -10,11 +10,12 @@ use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use dunlin_core::storage::{Container, Finding, Inquiry, Kind, Occasion, Report, is_within};
 use dunlin_gossip::model::VolumeName;
 
-use super::docker::call;
-use super::runner::blocking;
+use super::copies;
+use super::engine::call;
 use super::volumes::sees_host;
-use super::{Drivers, copies};
-use crate::keep::record;
+use crate::driver::Drivers;
+use crate::driver::process::runner::blocking;
+use crate::keeper::record;
 use crate::storage::disk;
 
 /// The label by which Docker Compose knows the containers of a project.
@@ -26,7 +27,7 @@ type Findings = BTreeMap<VolumeName, Option<Finding>>;
 
 /// Who writes to a volume or folder right now.
 #[derive(Debug)]
-pub(super) enum Activity {
+pub(in crate::driver) enum Activity {
     AtRest,
     /// A replica mounts it for writing.
     UsedByReplica,
@@ -62,7 +63,7 @@ impl Drivers {
 }
 
 /// Finds out who writes to a volume or folder. Takes some seconds if its files have just changed.
-pub(super) async fn activity(docker: &Docker, name: &VolumeName) -> Activity {
+pub(in crate::driver) async fn activity(docker: &Docker, name: &VolumeName) -> Activity {
     let running = running(docker).await;
     let writers: Vec<&ContainerSummary> = running.iter().filter(|summary| writes(summary, name)).collect();
     if writers.iter().any(|summary| label(summary, OURS).is_some()) {

@@ -12,16 +12,16 @@ use std::path::{Path, PathBuf};
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{ContainerCreateBody, ContainerCreateResponse, Mount, MountType};
-use dunlin_core::face::StartSpec;
+use dunlin_core::contract::StartSpec;
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use nix::errno::Errno;
 
 use super::dns::DnsSettings;
-use super::docker::{Engine, status};
-use super::runner::blocking;
-use crate::keep::mounts;
-use crate::names::RESOLV_CONF;
-use crate::resolvers::ResolvConf;
+use super::engine::{Engine, status};
+use crate::dns::RESOLV_CONF;
+use crate::dns::resolvers::ResolvConf;
+use crate::driver::process::runner::blocking;
+use crate::keeper::mounts;
 
 /// The label that engines give to what is mounted with `z`. They offer that only in the form in which they make up what is missing.
 const SHARED: &CStr = c"system_u:object_r:container_file_t:s0";
@@ -30,7 +30,7 @@ const LAST_WRITTEN: &str = "resolv.conf.written";
 
 impl Engine {
     /// Has the engine make a container that asks whom it shall.
-    pub(super) async fn create(
+    pub(in crate::driver) async fn create(
         &self,
         docker: &Docker,
         name: &str,
@@ -91,7 +91,7 @@ impl Engine {
 
     /// Tells a container that runs of a name server that was found since its start. If another node's is silent now, it still is the
     /// best that there is.
-    pub(super) async fn tell_servers(
+    pub(in crate::driver) async fn tell_servers(
         &self,
         alloc: AllocId,
         attempt: u32,
@@ -111,7 +111,7 @@ impl Engine {
     }
 
     /// Removes the files of an allocation whose containers have ended.
-    pub(super) async fn forget(&self, alloc: AllocId) {
+    pub(in crate::driver) async fn forget(&self, alloc: AllocId) {
         let place = self.place.clone();
         if let Err(error) = blocking(move || place.forget(alloc).and_then(|()| super::copies::sweep(&place))).await {
             tracing::warn!(%alloc, %error, "its files could not be removed");
@@ -135,7 +135,7 @@ fn is_changed_by_container(dir: &Path) -> io::Result<bool> {
 
 /// A file of this agent at a place of a container, whatever is there. Unlike the older form of a mount it is refused if the engine
 /// has no such file.
-pub(super) fn in_place(file: &Path, target: &str) -> Mount {
+pub(in crate::driver) fn in_place(file: &Path, target: &str) -> Mount {
     Mount {
         typ: Some(MountType::BIND),
         source: Some(file.display().to_string()),
@@ -146,7 +146,7 @@ pub(super) fn in_place(file: &Path, target: &str) -> Mount {
 }
 
 /// Has SELinux, where there is one, let containers read the file.
-pub(super) fn share(file: &Path) -> io::Result<()> {
+pub(in crate::driver) fn share(file: &Path) -> io::Result<()> {
     if !Path::new("/sys/fs/selinux/enforce").exists() {
         return Ok(());
     }

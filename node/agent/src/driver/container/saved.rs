@@ -7,30 +7,30 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, ContainerOption, StackName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::docker::{Engine, Found, State};
-use super::place::make_private;
-use super::runner::blocking;
-use crate::keep::record;
+use super::engine::{Engine, Found, State};
+use crate::driver::files::make_private;
+use crate::driver::process::runner::blocking;
+use crate::keeper::record;
 
 const OPTIONS: &str = "options.json";
 const RUNNING: &str = "running.json";
 
 /// A container that ran when an agent last saw it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Running {
-    pub(super) attempt: u32,
-    pub(super) id: String,
-    pub(super) stack: Option<StackName>,
-    pub(super) may_be_done: bool,
+pub(in crate::driver) struct Running {
+    pub(in crate::driver) attempt: u32,
+    pub(in crate::driver) id: String,
+    pub(in crate::driver) stack: Option<StackName>,
+    pub(in crate::driver) may_be_done: bool,
 }
 
 /// The options of a container that matter after its start.
-pub(super) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> {
+pub(in crate::driver) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> {
     use ContainerOption::{DnsOptions, DnsSearch, DnsServers, PreStop};
     let is_needed =
         |option: &&ContainerOption| matches!(option, DnsServers(_) | DnsSearch(_) | DnsOptions(_) | PreStop(_));
@@ -39,7 +39,7 @@ pub(super) fn needed_later(spec: &StartSpec) -> Vec<ContainerOption> {
 
 impl Engine {
     /// Saves [`needed_later`]. Most containers have no such option, and get no file.
-    pub(super) async fn save_options(&self, spec: &StartSpec) -> Result<(), StartFailure> {
+    pub(in crate::driver) async fn save_options(&self, spec: &StartSpec) -> Result<(), StartFailure> {
         let (options, dir) = (needed_later(spec), self.place.work(spec.alloc));
         if options.is_empty() {
             return Ok(());
@@ -49,7 +49,7 @@ impl Engine {
     }
 
     /// Loads the options that an earlier agent saved.
-    pub(super) async fn load_options(&self, alloc: AllocId) -> Vec<ContainerOption> {
+    pub(in crate::driver) async fn load_options(&self, alloc: AllocId) -> Vec<ContainerOption> {
         let dir = self.place.work(alloc);
         blocking(move || read(&dir, OPTIONS)).await.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
@@ -61,7 +61,7 @@ impl Engine {
 
     /// Records the container that runs for an allocation, or that none does. The record is valid for this boot of the
     /// host and this data directory only, so it need not survive a power cut.
-    pub(super) async fn save_running(&self, alloc: AllocId, running: Option<Running>) {
+    pub(in crate::driver) async fn save_running(&self, alloc: AllocId, running: Option<Running>) {
         let (dir, data) = (self.place.work(alloc), self.place.data().to_owned());
         let save = move || match running {
             Some(running) => write(&dir, RUNNING, &(record::boot_id()?, data, running)),
@@ -73,7 +73,7 @@ impl Engine {
     }
 
     /// The containers that ran when an earlier agent ended.
-    pub(super) async fn load_running(&self) -> Vec<Found> {
+    pub(in crate::driver) async fn load_running(&self) -> Vec<Found> {
         let place = self.place.clone();
         let load = move || {
             let this_boot = record::boot_id()?;

@@ -8,20 +8,20 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Component, Path};
 
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_core::storage::normalize;
 use dunlin_gossip::model::{EntryKind, FileTree, MountSource, Purpose, TreeEntry};
 
 use super::copies;
-use super::docker::Engine;
-use super::place::{Place, make_private};
+use super::engine::Engine;
 use super::resolv::share;
-use super::runner::blocking;
+use crate::driver::files::{Place, make_private};
+use crate::driver::process::runner::blocking;
 use crate::storage::disk;
 
 impl Engine {
     /// Writes the shipments of a start, and returns the start with its mounts pointing at them.
-    pub(super) async fn unpack(&self, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
+    pub(in crate::driver) async fn unpack(&self, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
         let (place, mut spec) = (self.place.clone(), spec.clone());
         if spec.workload.shipments().is_empty() {
             return Ok(spec);
@@ -81,7 +81,7 @@ fn plant(folder: &Path, tree: &FileTree) -> io::Result<()> {
 }
 
 /// Writes a tree to a path at which nothing is.
-pub(super) fn write_tree(root: &Path, tree: &FileTree) -> io::Result<()> {
+pub(in crate::driver) fn write_tree(root: &Path, tree: &FileTree) -> io::Result<()> {
     for entry in &tree.0 {
         if !Path::new(&entry.path).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(io::Error::new(ErrorKind::InvalidData, "a file lies outside of its folder"));

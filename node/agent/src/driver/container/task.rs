@@ -13,18 +13,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{Adopted, DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, StopPolicy, Workload};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use live::Live;
-pub(super) use output::send;
+pub(in crate::driver) use output::send;
 
-use super::docker::{AGAIN, CALL, Engine, Found, NotStarted, State};
+use super::engine::{AGAIN, CALL, Engine, Found, NotStarted, State};
 use super::guard::{self, Guards, Lease};
-use super::{Order, hooks, saved};
-use crate::keep::record;
+use super::hooks;
+use super::saved;
+use crate::driver::Order;
+use crate::keeper::record;
 
 /// Between two kills of a container that does not end.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
@@ -35,7 +37,7 @@ const YEAR: Duration = Duration::from_secs(31_536_000);
 
 /// The task.
 #[derive(Debug)]
-pub(super) struct Container {
+pub(in crate::driver) struct Container {
     engine: Arc<Engine>,
     guards: Arc<Guards>,
     events: mpsc::Sender<DriverEvent>,
@@ -60,7 +62,7 @@ enum Wake {
 type Orders = mpsc::UnboundedReceiver<Order>;
 
 impl Container {
-    pub(super) fn new(
+    pub(in crate::driver) fn new(
         engine: Arc<Engine>,
         guards: Arc<Guards>,
         events: mpsc::Sender<DriverEvent>,
@@ -71,7 +73,7 @@ impl Container {
     }
 
     /// Takes over a container that an earlier agent started; says how it ended, if it did and the engine tells by then.
-    pub(super) async fn adopt(mut self, found: Found, until: Instant) -> (Self, Adopted) {
+    pub(in crate::driver) async fn adopt(mut self, found: Found, until: Instant) -> (Self, Adopted) {
         let (alloc, attempt) = (found.alloc, found.attempt);
         // It may have been told to end as the host went down: in good order is not done.
         let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
@@ -109,7 +111,7 @@ impl Container {
     }
 
     /// As an exec allocation's task does: until it is forgotten, or the drivers are dropped.
-    pub(super) async fn run(mut self, mut orders: Orders, retire: impl Fn(AllocId, &Orders) -> bool + Send) {
+    pub(in crate::driver) async fn run(mut self, mut orders: Orders, retire: impl Fn(AllocId, &Orders) -> bool + Send) {
         loop {
             if self.forget && self.live.is_none() {
                 self.remove_all().await;

@@ -11,12 +11,12 @@ use bollard::models::{
     MountVolumeOptionsDriverConfig, SystemInfo, Volume as Found,
 };
 use bollard::query_parameters::RemoveVolumeOptions;
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{
     AllocId, ContainerOption, HostPath, Mount, MountSource, StackName, Volume, VolumeName, Workload,
 };
 
-use super::docker::{Engine, call, reference, status, unanswered};
+use super::engine::{Engine, call, reference, status, unanswered};
 
 /// The driver of volumes for which none is named: the engine itself.
 const OWN: &str = "local";
@@ -26,10 +26,10 @@ const SHORT: usize = 8;
 const SUBPATH_API: (usize, usize) = (1, 45);
 
 /// Volumes that were not there before starts which are under way, and the allocations of these.
-pub(super) type Fresh = BTreeMap<String, BTreeSet<AllocId>>;
+pub(in crate::driver) type Fresh = BTreeMap<String, BTreeSet<AllocId>>;
 
 /// Says it to the engine.
-pub(super) fn set(mounts: Vec<Mount>, stack: &StackName, host: &mut HostConfig) {
+pub(in crate::driver) fn set(mounts: Vec<Mount>, stack: &StackName, host: &mut HostConfig) {
     for Mount { target, read_only, source } in mounts {
         let asked = match source {
             MountSource::Host(path) if path.create || !path.relabel.is_empty() => {
@@ -86,7 +86,7 @@ fn of_volume(volume: Volume) -> MountVolumeOptions {
 }
 
 /// An engine's words without what files say to drivers of volumes, such as the password of a file server.
-pub(super) fn without_options(said: String, mounts: &[Mount]) -> String {
+pub(in crate::driver) fn without_options(said: String, mounts: &[Mount]) -> String {
     let mut hidden = Vec::new();
     for mount in mounts {
         let MountSource::Volume(volume) = &mount.source else { continue };
@@ -137,7 +137,7 @@ fn has_subpaths(workload: &Workload) -> bool {
 }
 
 /// Narrows mounts of volumes to a path inside the volume, by target. The mounts have to be [`set`] already.
-pub(super) fn set_subpaths(mut subpaths: BTreeMap<String, String>, host: &mut HostConfig) {
+pub(in crate::driver) fn set_subpaths(mut subpaths: BTreeMap<String, String>, host: &mut HostConfig) {
     for mount in host.mounts.iter_mut().flatten() {
         if let (Some(target), Some(options)) = (&mount.target, &mut mount.volume_options) {
             options.subpath = subpaths.remove(target);
@@ -173,7 +173,7 @@ async fn is_missing(docker: &Docker, path: &str) -> bool {
 }
 
 /// False if this agent does not find its engine's own folder, as in a container: its paths are not the host's.
-pub(super) async fn sees_host(info: &SystemInfo) -> bool {
+pub(in crate::driver) async fn sees_host(info: &SystemInfo) -> bool {
     match &info.docker_root_dir {
         Some(folder) => !is_absent(folder).await,
         None => true,
@@ -191,7 +191,11 @@ impl Engine {
     }
 
     /// Checks what a start mounts, and writes the files that travel with it. Returns the start as the engine gets it.
-    pub(super) async fn prepare_mounts(&self, docker: &Docker, spec: &StartSpec) -> Result<StartSpec, StartFailure> {
+    pub(in crate::driver) async fn prepare_mounts(
+        &self,
+        docker: &Docker,
+        spec: &StartSpec,
+    ) -> Result<StartSpec, StartFailure> {
         for folder in spec.data.iter().filter(|name| name.is_folder()) {
             if is_missing(docker, &folder.0).await {
                 return Err(StartFailure::Other(self.lost(folder).await));
@@ -271,7 +275,7 @@ impl Engine {
     }
 
     /// An allocation does not start for now. The volumes that it made, if anybody did: no other start has them.
-    pub(super) fn let_go(&self, alloc: AllocId) -> Vec<String> {
+    pub(in crate::driver) fn let_go(&self, alloc: AllocId) -> Vec<String> {
         let mut vacant = Vec::new();
         self.fresh().retain(|name, starts| {
             let was_last = starts.remove(&alloc) && starts.is_empty();
@@ -284,7 +288,7 @@ impl Engine {
     }
 
     /// A start is over. Volumes with which nothing has run go again: their home is given up as well, and nobody would find them.
-    pub(super) async fn launched(&self, alloc: AllocId, runs: bool) {
+    pub(in crate::driver) async fn launched(&self, alloc: AllocId, runs: bool) {
         if runs {
             self.fresh().retain(|_, starts| !starts.contains(&alloc));
         }
@@ -296,7 +300,7 @@ impl Engine {
     }
 
     /// Removes a volume with its data; one that is not there is gone as well.
-    pub(super) async fn remove_volume(&self, name: &str) -> Result<(), String> {
+    pub(in crate::driver) async fn remove_volume(&self, name: &str) -> Result<(), String> {
         let docker = self.client().map_err(|_| "no container engine answers there".to_owned())?;
         match call(docker.remove_volume(name, None::<RemoveVolumeOptions>)).await {
             Err(error) if status(&error) != Some(404) => Err(unanswered(&error)),

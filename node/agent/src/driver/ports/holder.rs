@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{PortHolder, Protocol, PublishedPort};
 
-use super::super::docker::Engine;
+use super::super::container::engine::Engine;
 use super::{overlaps, required, sockets};
 
 /// Adds the holder to a failure that says a port is taken, as far as the engine and `/proc` tell.

@@ -1,11 +1,15 @@
-//! What all exec allocations share: how a keeper is started. Each allocation's own task is in [`runner`](super::runner).
+//! What all exec allocations share: how a keeper is started. Each allocation's own task is in [`runner`](super::process::runner).
+
+pub(super) mod link;
+pub(super) mod runner;
+pub(super) mod terminal;
 
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 
-use dunlin_core::face::{DriverEvent, StartFailure, StartSpec};
+use dunlin_core::contract::{DriverEvent, StartFailure, StartSpec};
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{StackName, Workload};
 use dunlin_gossip::time::Instant;
@@ -14,17 +18,17 @@ use tokio::process::Command;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::cgroup::{self, Bounds, Cgroups};
-use super::docker::Engine;
-use super::link::{Link, try_lock};
-use super::place::{Found, Place};
-use super::runner::blocking;
+use super::container::engine::Engine;
+use super::files::{Found, Place};
+use super::process::link::{Link, try_lock};
+use super::process::runner::blocking;
 use super::{Drivers, ports, signal};
-use crate::keep::reap::MARK;
-use crate::keep::record::{self, AS_USER, KeepSpec, LEASED, SPEC};
-use crate::keep::{RunAs, mounts};
-use crate::names::RESOLV_CONF;
-use crate::open_files;
-use crate::resolvers::{ResolvConf, Resolvers};
+use crate::dns::RESOLV_CONF;
+use crate::dns::resolvers::{ResolvConf, Resolvers};
+use crate::host::open_files;
+use crate::keeper::reap::MARK;
+use crate::keeper::record::{self, AS_USER, KeepSpec, LEASED, SPEC};
+use crate::keeper::{RunAs, mounts};
 
 /// Size at which a log is rotated; twice that is kept.
 const LOG_MAX_BYTES: u64 = 10 << 20;

@@ -9,20 +9,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::face::{DriverEvent, Exit, StartFailure, StartSpec};
+use dunlin_core::contract::{DriverEvent, Exit, StartFailure, StartSpec};
 use dunlin_gossip::model::AllocId;
 use nix::sys::signal::Signal;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::exec::Exec;
+use super::Exec;
 use super::link::{Link, try_lock};
-use super::place::Found;
-use super::{Order, cgroup, ports, signal};
-use crate::keep::proto::{Ask, Say};
-use crate::keep::reap::{end_orphans, signal_group};
-use crate::keep::record::{self, EXIT, Ended, KeepSpec, SPEC, STARTED, Started};
+use crate::driver::files::Found;
+use crate::driver::{Order, cgroup, ports, signal};
+use crate::keeper::proto::{Ask, Say};
+use crate::keeper::reap::{end_orphans, signal_group};
+use crate::keeper::record::{self, EXIT, Ended, KeepSpec, SPEC, STARTED, Started};
 
 /// A keeper says that the workload runs, or why not, within this time.
 const START_PATIENCE: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ struct Live {
 
 /// One allocation's task.
 #[derive(Debug)]
-pub(super) struct Runner {
+pub(in crate::driver) struct Runner {
     exec: Arc<Exec>,
     alloc: AllocId,
     live: Option<Live>,
@@ -65,11 +65,11 @@ pub(super) struct Runner {
 
 /// How an adopted allocation stands.
 #[derive(Debug)]
-pub(super) struct Taken {
-    pub(super) runner: Runner,
-    pub(super) alloc: AllocId,
-    pub(super) attempt: u32,
-    pub(super) exit: Option<Exit>,
+pub(in crate::driver) struct Taken {
+    pub(in crate::driver) runner: Runner,
+    pub(in crate::driver) alloc: AllocId,
+    pub(in crate::driver) attempt: u32,
+    pub(in crate::driver) exit: Option<Exit>,
 }
 
 /// What became of trying to reach a keeper.
@@ -150,14 +150,14 @@ enum Heard {
 }
 
 impl Runner {
-    pub(super) fn new(exec: Arc<Exec>, alloc: AllocId) -> Self {
+    pub(in crate::driver) fn new(exec: Arc<Exec>, alloc: AllocId) -> Self {
         let elsewhere = exec.resolvers.hear_of_elsewhere();
         Self { exec, alloc, live: None, last: None, forget: false, elsewhere }
     }
 
     /// Takes over what an earlier agent started. What is not clear by then goes for running, and its task finds out:
     /// nobody else waits for a keeper that does not answer, or for a process that does not even end when it is killed.
-    pub(super) async fn adopt(exec: Arc<Exec>, found: Found, until: Instant) -> Taken {
+    pub(in crate::driver) async fn adopt(exec: Arc<Exec>, found: Found, until: Instant) -> Taken {
         let Found { alloc, attempt, .. } = found;
         let mut live = Live::new(attempt, exec.place.attempt(alloc, attempt));
         let mut runner = Self::new(exec, alloc);
@@ -178,7 +178,7 @@ impl Runner {
 
     /// Lives until its allocation is forgotten, or the drivers are dropped (what runs goes on). `retire` takes the task
     /// off the books, unless another order is waiting already.
-    pub(super) async fn run(
+    pub(in crate::driver) async fn run(
         mut self,
         mut orders: mpsc::UnboundedReceiver<Order>,
         retire: impl Fn(AllocId, &mpsc::UnboundedReceiver<Order>) -> bool + Send,
@@ -432,7 +432,7 @@ fn signal_keeper(dir: &Path, signal: Signal) {
 }
 
 /// File work that waits for the disk goes to a thread that may.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(in crate::driver) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other)?

@@ -11,21 +11,21 @@ use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 use tokio::net::unix::pipe;
 
 use crate::api::session::Size;
-use crate::keep::RunAs;
+use crate::keeper::RunAs;
 
 /// The agent's ends.
 #[derive(Debug)]
-pub(super) struct Ends {
-    pub(super) input: pipe::Sender,
-    pub(super) output: pipe::Receiver,
+pub(in crate::driver) struct Ends {
+    pub(in crate::driver) input: pipe::Sender,
+    pub(in crate::driver) output: pipe::Receiver,
     /// None of a terminal, where all comes out together.
-    pub(super) errors: Option<pipe::Receiver>,
-    pub(super) terminal: Option<File>,
+    pub(in crate::driver) errors: Option<pipe::Receiver>,
+    pub(in crate::driver) terminal: Option<File>,
 }
 
 /// Both ends: the agent's, and what the command gets as its input, its output and its errors. They belong to the user
 /// as whom it runs, who could not open them by name otherwise, as /dev/stdout.
-pub(super) fn open(size: Option<Size>, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
+pub(in crate::driver) fn open(size: Option<Size>, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> {
     match size {
         Some(size) => terminal(size, user),
         None => pipes(user),
@@ -69,7 +69,7 @@ fn terminal(size: Size, user: Option<&RunAs>) -> io::Result<(Ends, [Stdio; 3])> 
 }
 
 /// Gives a terminal another size; what runs there is told by a signal.
-pub(super) fn resize(terminal: &File, Size { columns, rows }: Size) -> io::Result<()> {
+pub(in crate::driver) fn resize(terminal: &File, Size { columns, rows }: Size) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the file is open, and `size` is a valid one that lives for the call, which only reads it.
     let done = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };

@@ -58,7 +58,7 @@ fn add_supplies(row: &mut CheckRow, bytes: Supply, inodes: Supply, data_dir: &Pa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::check;
+    use crate::status::doctor::check;
 
     #[test]
     fn little_space_or_few_inodes_worsen_the_verdict() {

@@ -9,8 +9,8 @@ use tokio::net::UdpSocket;
 
 use super::check;
 use crate::api::types::{CheckRow, Verdict};
-use crate::listens;
-use crate::resolvers;
+use crate::dns::listen_addresses;
+use crate::dns::resolvers;
 
 /// For our own DNS server.
 const DNS_PATIENCE: Duration = Duration::from_secs(2);
@@ -135,7 +135,7 @@ fn let_it_ask(listens: &[SocketAddr], own: IpAddr, zone: &str, text: &str, resol
         ));
     }
     let at_own = SocketAddr::new(own, resolvers::PORT);
-    if listens::covers(listens, at_own) {
+    if listen_addresses::covers(listens, at_own) {
         let named = format!("sed -i '1i nameserver {own}' /etc/resolv.conf");
         return Some(format!("{named}; or have the server there forward {zone} to {at_own}"));
     }
@@ -173,7 +173,7 @@ pub(crate) fn resolver(
 ) -> CheckRow {
     let servers = resolvers::servers(text);
     let named = servers.iter().map(|at| at.ip().to_string()).collect::<Vec<_>>().join(", ");
-    if knows_us || servers.iter().any(|at| listens::is_ours(listens, *at)) {
+    if knows_us || servers.iter().any(|at| listen_addresses::is_ours(listens, *at)) {
         return check("resolv.conf", Verdict::Ok, format!("this host asks {named}, and so knows {zone}"), "");
     }
     match let_it_ask(listens, own, zone, text, resolved) {
@@ -234,11 +234,11 @@ mod tests {
         let (other, dnsmasq) = (remedy("nameserver 9.9.9.9"), remedy("nameserver 127.0.0.1"));
         let command = "--dns 127.0.0.1:7453 --dns 127.0.0.53:53";
         assert!(
-            include_str!("../../../../docs/src/howto/dns.md").contains(command) && other.contains(command),
+            include_str!("../../../../../docs/src/howto/dns.md").contains(command) && other.contains(command),
             "{other}"
         );
         assert!(other.ends_with("sed -i '1i nameserver 127.0.0.53' /etc/resolv.conf"), "{other}");
-        let page = include_str!("../../../../docs/src/howto/dns/dnsmasq.md");
+        let page = include_str!("../../../../../docs/src/howto/dns/dnsmasq.md");
         let lines = page.split("```").nth(1).and_then(|block| block.strip_prefix("text\n")).expect("its lines");
         assert!(
             dnsmasq.contains(&format!("printf '{}' >/etc/dnsmasq.d/dunlin.conf", lines.replace('\n', "\\n"))),

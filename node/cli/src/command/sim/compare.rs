@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{Done, sim_view};
+use super::view;
+use crate::command::Done;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::Table;
@@ -70,7 +71,7 @@ struct Comparison<'a> {
     worse: Vec<String>,
 }
 
-pub(super) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json: bool) -> Done {
+pub(in crate::command) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json: bool) -> Done {
     if fail_on_worse.is_some_and(|limit| !limit.is_finite() || limit < 0.0) {
         return Err(Failure::usage("--fail-on-worse: expected a percentage", "--fail-on-worse 10"));
     }
@@ -96,7 +97,7 @@ pub(super) fn run(a: &str, b: &str, fail_on_worse: Option<f64>, json: bool) -> D
 fn runs(what: &str) -> Result<Vec<Value>, Failure> {
     let remedy = "give the folder of a report, a report.json, or what `dunlin sim run --json` printed";
     let document =
-        sim_view::stored(what)?.ok_or_else(|| Failure::usage(format!("{what} is no document of runs"), remedy))?;
+        view::stored(what)?.ok_or_else(|| Failure::usage(format!("{what} is no document of runs"), remedy))?;
     let runs = document.get("runs").and_then(Value::as_array).cloned().unwrap_or_default();
     if runs.is_empty() { Err(Failure::usage(format!("{what} holds no run"), remedy)) } else { Ok(runs) }
 }

@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use dunlin_sim::bench::figures::{Figure, Stored, measure, stored};
 use dunlin_sim::cli::Watch;
-use dunlin_sim::figures::{Figure, Stored, measure, stored};
 
-use super::{Done, large_pages, sim};
+use super::large_pages;
+use crate::command::{Done, sim};
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::table::Table;
@@ -16,7 +17,7 @@ use crate::render::waiting;
 /// The size that the goals are about.
 const NODES: u32 = 1_000;
 
-pub(super) fn run(
+pub(in crate::command) fn run(
     rows: &[String],
     nodes: Option<u32>,
     baseline: Option<&Path>,
@@ -27,7 +28,7 @@ pub(super) fn run(
     let baseline = baseline.map(read).transpose()?;
     let nodes = nodes.unwrap_or_else(|| baseline.as_ref().map_or(NODES, |stored| stored.nodes));
     let (watch, begin) = (Watch::default(), Instant::now());
-    let all = if rows.is_empty() { dunlin_sim::figures::list().len() } else { rows.len() };
+    let all = if rows.is_empty() { dunlin_sim::bench::figures::list().len() } else { rows.len() };
     let told = || told(&watch, all, begin.elapsed().as_secs_f64());
     let figures = waiting::while_told(told, || measure(rows, nodes, baseline.as_ref(), &watch))
         .map_err(|e| Failure::usage(e, "dunlin sim figures --help"))?;

@@ -12,10 +12,10 @@ use dunlin_gossip::model::{Mode, ServiceName, StackName};
 use dunlin_sim::scenario::{parse, quoted, service_text, zones_named};
 use serde::Serialize;
 
-use super::sim_init::write;
-use super::{Done, sim};
+use super::init::write;
 use crate::args::SimFlock;
 use crate::client::Client;
+use crate::command::{Done, sim};
 use crate::failure::Failure;
 use crate::render;
 
@@ -28,7 +28,7 @@ struct Row {
     left_out: Vec<String>,
 }
 
-pub(super) fn run(client: &Client, args: &SimFlock) -> Done {
+pub(in crate::command) fn run(client: &Client, args: &SimFlock) -> Done {
     let flock: Flock = client.get("flock")?;
     let draft = Draft::new(flock, client.get("round-trips"))?;
     let text = draft.text(args)?;
@@ -329,7 +329,7 @@ mod tests {
     /// A service of a Compose file, as a flock has it.
     fn service(stack: &str, more: &str) -> FlockService {
         let text = format!("services: {{web: {{image: x, {more}}}}}");
-        let project = super::super::project::parse("c", &text, &|_| None).expect("it can be read");
+        let project = crate::command::project::parse("c", &text, &|_| None).expect("it can be read");
         let (name, service) = project.services.into_iter().next().expect("one");
         let stack = StackName::new(stack).expect("a name");
         let (on, nodes, data) = (BTreeMap::new(), Vec::new(), BTreeSet::new());

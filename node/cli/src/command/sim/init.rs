@@ -11,9 +11,9 @@ use dunlin_gossip::model::{ConstraintOp, Service};
 use dunlin_sim::scenario::{quoted, service_text, zones_named};
 use serde::Serialize;
 
-use super::project::Input;
-use super::{Done, agent};
 use crate::args::SimInit;
+use crate::command::project::Input;
+use crate::command::{Done, agent};
 use crate::failure::{Failure, Kind};
 use crate::render;
 
@@ -30,7 +30,7 @@ struct Row {
     variables: BTreeMap<String, String>,
 }
 
-pub(super) fn run(args: &SimInit) -> Done {
+pub(in crate::command) fn run(args: &SimInit) -> Done {
     let input = Input::load(&args.from, &args.project)?;
     let (stack, project, variables) = read(&input)?;
     for warning in &project.warnings {
@@ -89,7 +89,7 @@ fn size(args: &SimInit) -> Result<(u64, u64), Failure> {
 }
 
 /// Writes a file that may not be there yet.
-pub(super) fn write(file: &Path, text: &str, force: bool) -> Result<(), Failure> {
+pub(in crate::command) fn write(file: &Path, text: &str, force: bool) -> Result<(), Failure> {
     if file.exists() && !force {
         let what = format!("{} is there already", file.display());
         return Err(Failure::usage(what, "write it elsewhere with --out FILE, or over it with --force"));

@@ -21,7 +21,7 @@ const VALUE: &str = "glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864:glibc.
 
 /// Begins the process once more with large pages, if worlds of so many nodes, so many at a time, are faster for it. It comes
 /// back if not, and where that cannot be done: all works without. To be called before any file is read, which may be a pipe.
-pub(super) fn ask_for(nodes: u32, jobs: usize) {
+pub(in crate::command) fn ask_for(nodes: u32, jobs: usize) {
     let is_glibc = cfg!(all(target_os = "linux", target_env = "gnu"));
     let is_told = [NAME, AGAIN].into_iter().any(|name| std::env::var_os(name).is_some());
     if !is_glibc || is_told || nodes < LARGE || jobs > 1 {

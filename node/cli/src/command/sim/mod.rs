@@ -1,5 +1,15 @@
 //! `dunlin sim`: the same code on thousands of virtual nodes.
 
+pub(super) mod compare;
+pub(super) mod figures;
+pub(super) mod from_cluster;
+pub(super) mod init;
+pub(super) mod large_pages;
+pub(super) mod place;
+pub(super) mod sweep;
+pub(super) mod trace;
+pub(super) mod view;
+
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -8,7 +18,7 @@ use dunlin_sim::cli::{Outcome, RunOptions, Watch};
 use dunlin_sim::scenario::is_compose;
 use serde::Serialize;
 
-use super::{Done, large_pages, sim_figures, sim_trace};
+use super::Done;
 use crate::args::Sim;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -26,16 +36,16 @@ pub(super) fn run(client: &Client, args: &Sim) -> Done {
     match args {
         Sim::List { json } => list(*json),
         Sim::Figures { rows, nodes, baseline, save, json } => {
-            sim_figures::run(rows, *nodes, baseline.as_deref(), save.as_deref(), *json)
+            figures::run(rows, *nodes, baseline.as_deref(), save.as_deref(), *json)
         }
-        Sim::Init(args) => super::sim_init::run(args),
-        Sim::FromCluster(args) => super::sim_flock::run(client, args),
-        Sim::View { what, nodes, seed, json } => super::sim_view::run(what, *nodes, *seed, *json),
-        Sim::Compare { a, b, fail_on_worse, json } => super::sim_compare::run(a, b, *fail_on_worse, *json),
-        Sim::Sweep(args) => super::sim_sweep::run(args),
-        Sim::Place(args) => super::sim_place::run(args),
-        Sim::Replay { trace, json } => sim_trace::replay(trace, *json),
-        Sim::Shrink { trace, runs, json } => sim_trace::shrink(trace, *runs, *json),
+        Sim::Init(args) => init::run(args),
+        Sim::FromCluster(args) => from_cluster::run(client, args),
+        Sim::View { what, nodes, seed, json } => view::run(what, *nodes, *seed, *json),
+        Sim::Compare { a, b, fail_on_worse, json } => compare::run(a, b, *fail_on_worse, *json),
+        Sim::Sweep(args) => sweep::run(args),
+        Sim::Place(args) => place::run(args),
+        Sim::Replay { trace, json } => trace::replay(trace, *json),
+        Sim::Shrink { trace, runs, json } => trace::shrink(trace, *runs, *json),
         Sim::Show { scenario, seed, nodes } => {
             let text = dunlin_sim::cli::show(scenario, *seed, *nodes).ok_or_else(|| {
                 Failure::usage(format!("there is no scenario {scenario}"), "dunlin sim list names them")
@@ -69,7 +79,7 @@ fn run_all(options: &RunOptions, folder: Option<&Path>, traces: &Path) -> Done {
         Some(folder) => reported(options, folder)?,
     };
     let done = report(&outcomes, options.json);
-    sim_trace::keep(options, &outcomes, traces)?;
+    trace::keep(options, &outcomes, traces)?;
     done
 }
 

@@ -3,20 +3,20 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use dunlin_sim::placing::{Contest, PlaceOptions, Placed, place};
+use dunlin_sim::bench::placing::{Contest, PlaceOptions, Placed, place};
 
-use super::Done;
 use crate::args::SimPlace;
+use crate::command::Done;
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::Table;
 use crate::render::waiting;
 
 /// Runs every seed and prints what came of it.
-pub(super) fn run(args: &SimPlace) -> Done {
+pub(in crate::command) fn run(args: &SimPlace) -> Done {
     let seeds = match &args.seeds {
         None => args.seed..=args.seed,
-        Some(text) => super::sim::range(text)?,
+        Some(text) => super::range(text)?,
     };
     let options = PlaceOptions {
         nodes: read("--nodes", &args.nodes)?,

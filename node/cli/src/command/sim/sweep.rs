@@ -5,17 +5,18 @@ use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use dunlin_sim::bench::sweep::{SizeRow, Sweep, SweepOptions, sweep};
 use dunlin_sim::cli::Watch;
-use dunlin_sim::sweep::{SizeRow, Sweep, SweepOptions, sweep};
 
-use super::{Done, large_pages, sim};
+use super::large_pages;
 use crate::args::SimSweep;
+use crate::command::{Done, sim};
 use crate::failure::Failure;
 use crate::render;
 use crate::render::table::Table;
 use crate::render::waiting;
 
-pub(super) fn run(args: &SimSweep) -> Done {
+pub(in crate::command) fn run(args: &SimSweep) -> Done {
     let sizes = SweepOptions::sizes(&args.sizes).map_err(|e| Failure::usage(e, "dunlin sim sweep --help"))?;
     let options = SweepOptions {
         scenario: args.scenario.clone(),

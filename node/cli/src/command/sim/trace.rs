@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use dunlin_sim::cli::{Outcome, Progress, RunOptions, Shrunk};
 use serde::Serialize;
 
-use super::Done;
+use crate::command::Done;
 use crate::failure::Failure;
 use crate::render;
 
@@ -15,10 +15,10 @@ use crate::render;
 const MOST_TRACES: usize = 10;
 
 /// Writes a file for each run that broke a promise, and says how to go on.
-pub(super) fn keep(options: &RunOptions, outcomes: &[Outcome], dir: &Path) -> Result<(), Failure> {
+pub(in crate::command) fn keep(options: &RunOptions, outcomes: &[Outcome], dir: &Path) -> Result<(), Failure> {
     for outcome in outcomes.iter().filter(|outcome| !outcome.violations.is_empty()).take(MOST_TRACES) {
         let text = dunlin_sim::cli::trace(options, outcome)
-            .map_err(|e| Failure::usage(e, super::sim::remedy(&options.scenario)))?;
+            .map_err(|e| Failure::usage(e, super::remedy(&options.scenario)))?;
         let file = dir.join(format!("{}-{}-{}.trace.yaml", outcome.scenario, outcome.nodes, outcome.seed));
         write(&file, &text)?;
         if !options.json {
@@ -54,14 +54,14 @@ struct ReplayRow<'a> {
 }
 
 /// `dunlin sim replay`
-pub(super) fn replay(file: &str, json: bool) -> Done {
-    let replayed = super::sim::while_seeds_run(1, 1, |watch| dunlin_sim::cli::replay(file, watch))
+pub(in crate::command) fn replay(file: &str, json: bool) -> Done {
+    let replayed = super::while_seeds_run(1, 1, |watch| dunlin_sim::cli::replay(file, watch))
         .map_err(|e| Failure::usage(e, "dunlin sim replay NAME.trace.yaml"))?;
     if json {
         let recorded = &replayed.recorded;
         render::json(&ReplayRow { is_same: replayed.is_same, recorded, outcome: &replayed.outcome })?;
     } else {
-        render::print_line(&super::sim::summary(&replayed.outcome))?;
+        render::print_line(&super::summary(&replayed.outcome))?;
         let recorded = replayed.recorded.join(", ");
         render::print_line(&if replayed.is_same {
             format!("the same run as recorded, to the last event ({recorded})")
@@ -88,7 +88,7 @@ struct ShrunkRow {
 }
 
 /// `dunlin sim shrink`
-pub(super) fn shrink(file: &str, budget: u64, json: bool) -> Done {
+pub(in crate::command) fn shrink(file: &str, budget: u64, json: bool) -> Done {
     let shows = std::io::stderr().is_terminal();
     let mut tell = |at: Progress| {
         if shows {

@@ -20,8 +20,8 @@ use alloc::format;
 use alloc::string::ToString;
 
 use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::engine::Gossip;
-use dunlin_gossip::face::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{AllocId, Epoch, Mode, Relieved, ServiceKey, Tail};
@@ -29,11 +29,11 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
 use crate::allocation::Own;
+use crate::claims::holddown;
+use crate::contract::{EventKind, Outputs};
 use crate::engine::Node;
-use crate::face::{EventKind, Outputs};
-use crate::holddown;
-use crate::place::Waiting;
-use crate::place::level::FULL;
+use crate::placement::Waiting;
+use crate::placement::level::FULL;
 use crate::view::InForce;
 use search::{Found, Search, ground};
 pub(crate) use search::{Relief, shares};

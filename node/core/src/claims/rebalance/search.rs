@@ -13,9 +13,9 @@ use dunlin_gossip::model::{
     AllocId, Allocation, ConstraintOp, Epoch, Mode, Phase, Prefer, ReplicaKey, ServiceKey, ServiceSpec, Strategy,
 };
 
-use crate::place::level::Levels;
-use crate::place::rank::{Rank, rank, replica_hash};
-use crate::place::{Candidate, Ground, Scene, Waiting};
+use crate::placement::level::Levels;
+use crate::placement::rank::{Rank, rank, replica_hash};
+use crate::placement::{Candidate, Ground, Scene, Waiting};
 use crate::view::{InForce, View};
 
 /// Replicas that are kept in mind at a time.
@@ -246,6 +246,6 @@ pub(crate) fn shares<'a>(
 }
 
 /// Nodes and their mix, as one plan sees them.
-pub(crate) fn ground<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::place::Mix) -> Ground<'a> {
+pub(crate) fn ground<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::Mix) -> Ground<'a> {
     Ground::new(Scene { nodes, mix })
 }

@@ -11,8 +11,8 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{self, Context, Record, RecordId, codec};
 
-use crate::alone::{WALL, alone};
-use crate::claim;
+use crate::claims::rules;
+use crate::test_node::{WALL, alone};
 use crate::view::InForce;
 
 /// A plan finds out what it must know of a specification once for each place in memory.
@@ -33,7 +33,7 @@ fn what_waits_at_an_old_revision_shares_one_specification() {
     let replica = |slot| ReplicaKey { service: service.clone(), slot: Slot::Number(slot) };
     let replicas: Vec<ReplicaKey> = (1..=4).map(replica).collect();
     for replica in &replicas {
-        let (id, claim) = claim::first(lost.node, replica, &before, Vec::new(), Vec::new(), Epoch(1), WALL);
+        let (id, claim) = rules::first(lost.node, replica, &before, Vec::new(), Vec::new(), Epoch(1), WALL);
         node.view.set_allocation(lost.node, id, Some(Arc::new(claim)));
     }
     let open = node.still_open(replicas, Instant::ZERO, now);

@@ -183,7 +183,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cron::parse;
+    use crate::jobs::cron::parse;
 
     fn dates(text: &str, name: &str) -> Dates {
         let cron = Cron::of(parse(text).expect(text), Job::default());

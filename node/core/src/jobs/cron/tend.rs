@@ -6,7 +6,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 

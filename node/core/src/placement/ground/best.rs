@@ -11,7 +11,7 @@ use super::super::room::Room;
 use super::{Asking, Ground};
 
 impl Ground<'_> {
-    /// The first [`K`](crate::place::K) by wishes and rank on which it fits, best score first.
+    /// The first [`K`](crate::placement::K) by wishes and rank on which it fits, best score first.
     pub fn best_k(&mut self, asking: &Asking<'_>) -> Vec<Fitted> {
         let (mut first, mut is_sparse) = self.first(asking, self.k);
         if first.is_empty() && self.keeps_learnt && self.fits_without_learnt(asking) {

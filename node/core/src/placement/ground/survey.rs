@@ -63,7 +63,7 @@ impl<'a> Ground<'a> {
     }
 
     /// The candidates on which a replica could be but for others that run there, in its rendezvous order.
-    pub(in crate::place) fn would_suit(&mut self, waiting: &Waiting<'a>) -> Vec<(Rank, usize)> {
+    pub(in crate::placement) fn would_suit(&mut self, waiting: &Waiting<'a>) -> Vec<(Rank, usize)> {
         let asking = self.asks(waiting);
         let suits = |index: usize| {
             let candidate = self.scene.nodes.get(index);
@@ -129,7 +129,7 @@ impl<'a> Ground<'a> {
         (wished, rank, self.node(index))
     }
 
-    /// The candidates behind the first [`K`](crate::place::K), by wishes and rank.
+    /// The candidates behind the first [`K`](crate::placement::K), by wishes and rank.
     fn rest(&self, asking: &Asking<'_>, best: &[Fitted]) -> Vec<(Rank, NodeId)> {
         let ranks = self.rows(asking).into_iter().flat_map(|rows| rows.ranks(asking.hash));
         let behind = ranks.filter(|(index, _)| best.iter().all(|b| b.index != *index) && self.admits(asking, *index));

@@ -1,7 +1,7 @@
 //! Pre-emption, naively: who may end is left out, and then it is tried whether the replica fits.
 
 use super::*;
-use crate::place::preempt::{Preemption, Price};
+use crate::placement::preempt::{Preemption, Price};
 use crate::view::View;
 
 /// What may end: how important it is, how large, and which.

@@ -4,7 +4,7 @@
 use super::*;
 use alloc::sync::Arc;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::model::{
     DeviceGroup, DeviceRequest, Drain, Further, Mode, PortRange, Preemptible, RefusalReason, Resources, Service, Skew,
     Strategy, Supply, Taint, Toleration,

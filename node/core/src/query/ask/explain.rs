@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     AllocId, Prefer, PublishedPort, ReplicaKey, Resources, ServiceKey, ServiceSpec, StackName, VolumeName,
@@ -14,13 +14,13 @@ use serde::Serialize;
 
 use super::{due, index_of, name, refused_lately, replica_text, scene, untaken};
 use crate::allocation::learn::{first, learns};
-use crate::dependency;
 use crate::engine::Node;
-use crate::place::preempt::price;
-use crate::place::rank::{rank, replica_hash};
-use crate::place::{Candidate, Ground, Misfit, Score, Terms, Waiting, attribute, request_text};
+use crate::placement::preempt::price;
+use crate::placement::rank::{rank, replica_hash};
+use crate::placement::{Candidate, Ground, Misfit, Score, Terms, Waiting, attribute, request_text};
 use crate::query::miss::{bytes, cpus, miss};
 use crate::query::volumes::whereabouts;
+use crate::rollout::dependency;
 use crate::view::{InForce, View};
 
 /// Why a replica is where it is.
@@ -154,7 +154,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, String> {
         waits: dependency::waits(view, &replica.service),
         on: claims.iter().map(|(_, node, _)| name(view, *node)).collect(),
         taken: claims.first().and_then(|(_, node, id)| taken(view, *node, *id)),
-        k: crate::place::K,
+        k: crate::placement::K,
         nodes: rows,
     })
 }

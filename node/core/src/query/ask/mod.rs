@@ -26,8 +26,8 @@ pub use whatif::{Change, Supposed, suppose};
 
 use super::miss::Tally;
 use super::volumes::whereabouts;
-use crate::place::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant};
-use crate::place::{Candidate, Ground, Misfit, Scene, Waiting, order_key};
+use crate::placement::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant};
+use crate::placement::{Candidate, Ground, Misfit, Scene, Waiting, order_key};
 use crate::rollout::Turns;
 use crate::view::{InForce, View};
 use turns::Rolling;
@@ -410,6 +410,6 @@ pub(super) fn index_of(nodes: &[Candidate<'_>], node: NodeId) -> Option<usize> {
 }
 
 /// The ground of a view.
-fn scene<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::place::Mix) -> Ground<'a> {
+fn scene<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::Mix) -> Ground<'a> {
     Ground::new(Scene { nodes, mix })
 }

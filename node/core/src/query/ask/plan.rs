@@ -19,11 +19,11 @@ use super::turns::{Rolling, one_by_one, replaced};
 use super::{
     Headroom, Move, Seeking, headroom, name, outvoted, placed, refusals, replica_text, scene, untaken, waiting,
 };
-use crate::admit;
-use crate::drain::at_a_time;
-use crate::place::ordered_off;
-use crate::place::preempt::Preemption;
+use crate::nodes::drain::at_a_time;
+use crate::placement::ordered_off;
+use crate::placement::preempt::Preemption;
 use crate::query::ports;
+use crate::requests::validate;
 use crate::rollout::paused;
 use crate::view::{InForce, View, is_lone};
 
@@ -55,8 +55,8 @@ pub fn plan(
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
 ) -> Result<Planned, String> {
-    let mut warnings = admit::check(stack, services, &view.candidates())?;
-    warnings.extend(admit::rollouts(stack, services, policies)?);
+    let mut warnings = validate::check(stack, services, &view.candidates())?;
+    warnings.extend(validate::rollouts(stack, services, policies)?);
     let mut after = view.clone();
     let old: Vec<ServiceKey> = view.services_of(stack).map(|(key, _)| key.clone()).collect();
     let new = services.iter().map(|(name, service)| {

@@ -11,8 +11,8 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 
 use super::{Move, Seeking, index_of, name, replica_text};
-use crate::place::preempt::{Preemption, Tenant};
-use crate::place::{Candidate, Ground, Waiting};
+use crate::placement::preempt::{Preemption, Tenant};
+use crate::placement::{Candidate, Ground, Waiting};
 use crate::view::{InForce, View};
 
 /// What runs on until it is ready where it goes, one service after the other.

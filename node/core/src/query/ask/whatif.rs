@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use dunlin_gossip::face::MemberState;
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -19,11 +19,11 @@ use super::turns::{Rolling, one_by_one};
 use super::{
     Headroom, Move, Seeking, has_majority, headroom, keep_old, outvoted, placed, refusals, scene, untaken, waiting,
 };
-use crate::drain::at_a_time;
-use crate::names;
-use crate::place::preempt::Preemption;
-use crate::place::{Terms, Waiting};
-use crate::share::shares;
+use crate::claims::rebalance::shares;
+use crate::dns_names;
+use crate::nodes::drain::at_a_time;
+use crate::placement::preempt::Preemption;
+use crate::placement::{Terms, Waiting};
 use crate::view::View;
 
 /// Nodes that can be supposed to come at once.
@@ -174,7 +174,7 @@ fn owner(view: &View, replica: &ReplicaKey) -> Option<NodeId> {
 /// The replicas of a service with which names answer: those of which other nodes reach a port.
 fn answering<'a>(view: &'a View, service: &ServiceKey) -> impl Iterator<Item = NodeId> + use<'a> {
     let all = view.of_service(service).filter(move |(node, ..)| view.stands(*node));
-    let named = all.filter_map(move |(node, _, alloc)| names::instance(view, node, alloc));
+    let named = all.filter_map(move |(node, _, alloc)| dns_names::instance(view, node, alloc));
     named.filter(|instance| !instance.ports.is_empty()).map(|instance| instance.node)
 }
 

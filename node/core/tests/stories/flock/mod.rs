@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_core::Node;
-use dunlin_core::face::{
+use dunlin_core::contract::{
     Ack, Adopted, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output, Outputs,
     ProbeOutcome, Reply, Request, RequestId, StartFailure, StartSpec,
 };
+use dunlin_core::poison::AtHand;
 use dunlin_core::query::{self, AllocationRow};
-use dunlin_core::skip::AtHand;
-use dunlin_gossip::engine::Timing;
-use dunlin_gossip::face::{
+use dunlin_gossip::contract::{
     Boot, FrameClass, GossipEvent, GossipInput, GossipOutput, INITIAL_CREDIT, LinkId, PersistOp, REMOVED,
 };
+use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use bollard::models::{ContainerSummary, PortBinding, PortMap, PortSummary};
 use bollard::query_parameters::ListContainersOptions;
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{AllocId, PortHolder, PublishedPort};
 
 use super::{Engine, LABEL, call, read};

@@ -2,7 +2,7 @@
 
 use bollard::Docker;
 use bollard::models::ContainerCreateBody;
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 
 use super::{NotStarted, call, status, unanswered};
 

@@ -68,8 +68,8 @@ mod tests {
     use dunlin_gossip::id::{ClusterId, NodeId};
 
     use super::*;
-    use crate::driver::place::Place;
-    use crate::resolvers::Resolvers;
+    use crate::dns::resolvers::Resolvers;
+    use crate::driver::files::Place;
 
     #[tokio::test]
     async fn long_call_lasts_as_long_as_the_engine_answers() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::query_parameters::CreateImageOptionsBuilder;
-use dunlin_core::face::{FETCH_PATIENCE, FetchOutcome, StartFailure};
+use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, StartFailure};
 use futures_util::StreamExt;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::face::Exit;
+use dunlin_core::contract::Exit;
 use tokio::time::{sleep, timeout};
 
 use super::{Engine, Found, State};

@@ -8,9 +8,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::YEAR;
-use crate::driver::dns::Registration;
-use crate::driver::docker::Engine;
-use crate::driver::guard::{self, Lease};
+use crate::driver::container::dns::Registration;
+use crate::driver::container::engine::Engine;
+use crate::driver::container::guard::{self, Lease};
 
 /// Before a signal that the engine did not take is sent again.
 const SIGNAL_AGAIN: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ pub(super) struct Live {
     pub(super) lease: Option<Lease>,
     /// Exit code 0 ends it for good.
     pub(super) may_be_done: bool,
-    /// The options that matter after the start ([`saved`](crate::driver::saved)).
+    /// The options that matter after the start ([`saved`](crate::driver::container::saved)).
     pub(super) options: Vec<ContainerOption>,
     /// Keeps its `dns` in force.
     pub(super) _dns: Registration,

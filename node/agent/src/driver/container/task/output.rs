@@ -9,8 +9,8 @@ use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::driver::docker::{Engine, State};
-use crate::driver::runner::blocking;
+use crate::driver::container::engine::{Engine, State};
+use crate::driver::process::runner::blocking;
 
 /// How often a follower of output looks for the next attempt.
 const LOOK: Duration = Duration::from_millis(200);

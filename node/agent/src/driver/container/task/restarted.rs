@@ -1,6 +1,6 @@
 //! What an allocation's task does about a container that somebody restarts by hand.
 
-use dunlin_core::face::{StartFailure, StartSpec};
+use dunlin_core::contract::{StartFailure, StartSpec};
 use dunlin_gossip::model::{ContainerOption, PortHolder};
 
 use super::{Container, Live, Orders};

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use dunlin_sim::cli::RunOptions;
 use serde_json::{Value, json};
 
-use super::{Done, sim};
+use crate::command::{Done, sim};
 use crate::failure::Failure;
 use crate::render;
 
@@ -59,7 +59,7 @@ impl Page {
     }
 }
 
-pub(super) fn run(what: &str, nodes: Option<u32>, seed: Option<u64>, json: bool) -> Done {
+pub(in crate::command) fn run(what: &str, nodes: Option<u32>, seed: Option<u64>, json: bool) -> Done {
     let document = document(what, nodes, seed)?;
     if json {
         render::json(&document)?;
@@ -87,7 +87,7 @@ fn document(what: &str, nodes: Option<u32>, seed: Option<u64>) -> Result<Value, 
 
 /// The document in a file, or in the folder of a report; none if it is something else. What `sim run --json` prints becomes a
 /// report without anything that happened over time.
-pub(super) fn stored(what: &str) -> Result<Option<Value>, Failure> {
+pub(in crate::command) fn stored(what: &str) -> Result<Option<Value>, Failure> {
     let path = Path::new(what);
     let folder = path.is_dir();
     let path = if folder { path.join("report.json") } else { path.to_path_buf() };

@@ -1,0 +1,6 @@
+//! Operations on nodes: operator orders, drains, leaving the cluster, join tokens.
+
+pub(crate) mod drain;
+pub(crate) mod leave;
+pub(crate) mod orders;
+pub(crate) mod tokens;

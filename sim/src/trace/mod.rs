@@ -1,0 +1,10 @@
+//! Records what happened in a run, and explains why a failover took long or a promise broke.
+
+pub(crate) mod causes;
+pub(crate) mod chronicle;
+pub(crate) mod failover;
+pub(crate) mod measure;
+pub(crate) mod progress;
+pub(crate) mod recording;
+pub(crate) mod subjects;
+pub(crate) mod suspicions;
