@@ -20,7 +20,7 @@ const LONGER: &[(&str, &str, usize)] = &[
 ];
 
 /// Packages that may do no I/O, by folder.
-const PURE: [&str; 4] = ["gossip/core", "dns/names", "node/core", "node/compose"];
+const PURE: [&str; 5] = ["gossip/core", "dns/names", "network/core", "node/core", "node/compose"];
 
 /// What must not be in a pure package's dependency tree: runtimes, sockets, entropy.
 const FORBIDDEN: [&str; 6] = ["tokio", "mio", "socket2", "quinn", "getrandom", "hickory-proto"];
@@ -32,7 +32,7 @@ fn root() -> PathBuf {
 /// Every Rust file of the workspace, relative to its root.
 fn sources() -> Vec<PathBuf> {
     let mut open: Vec<PathBuf> =
-        ["gossip", "dns", "node", "sim", "tests"].iter().map(|folder| root().join(folder)).collect();
+        ["gossip", "dns", "network", "node", "sim", "tests"].iter().map(|folder| root().join(folder)).collect();
     let mut files = Vec::new();
     while let Some(path) = open.pop() {
         for entry in fs::read_dir(&path).expect("a readable folder") {

@@ -13,6 +13,7 @@ mod job;
 mod listening;
 mod name;
 mod naming;
+mod network;
 mod node;
 mod orders;
 mod origin;
@@ -41,6 +42,10 @@ pub use job::{Finish, Job, ServiceKind};
 pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{Asker, NameError, NodeName, ReplicaKey, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::Naming;
+pub use network::{
+    Attachment, EndpointMode, NetworkName, NetworkRef, NodeNetwork, ServiceNetworks, SubnetClaim, TunnelInfo,
+    TunnelKind,
+};
 pub use node::{CertificateInfo, DriverKind, Flaps, HeaderLater, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
 pub use origin::Origin;

@@ -1,0 +1,147 @@
+//! The service network: the networks that a service joins, and what a node contributes to them.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::{ServiceName, StackName};
+use crate::time::Wall;
+
+/// The name of a Compose network in the whole cluster. It is Docker's: `<stack>_<key>`, unless the file gives a name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct NetworkName(Arc<str>);
+
+impl NetworkName {
+    /// The network with exactly this name.
+    #[must_use]
+    pub fn new(name: &str) -> Self {
+        Self(name.into())
+    }
+
+    /// The network that a stack's file declares under `key`.
+    #[must_use]
+    pub fn of_stack(stack: &StackName, key: &str) -> Self {
+        Self(format!("{stack}_{key}").into())
+    }
+
+    /// The name as text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for NetworkName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// A network as a specification names it. The stack's name is not part of a specification.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum NetworkRef {
+    /// A network of the service's own stack, by its key in the file.
+    Own(String),
+    /// A network with `name` or `external`. All stacks that use this name share it.
+    Named(NetworkName),
+}
+
+impl NetworkRef {
+    /// The key of the network that a service joins if its file names none.
+    pub const DEFAULT_KEY: &'static str = "default";
+
+    /// The network's name in the cluster, for a service of this stack.
+    #[must_use]
+    pub fn resolve(&self, stack: &StackName) -> NetworkName {
+        match self {
+            Self::Own(key) => NetworkName::of_stack(stack, key),
+            Self::Named(name) => name.clone(),
+        }
+    }
+}
+
+/// A service's membership in one network.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Attachment {
+    /// The network.
+    pub network: NetworkRef,
+    /// Further names of the service in this network, in lower case.
+    pub aliases: Vec<String>,
+    /// `ipv4_address`: one more stable address of the service, for the members of this network only.
+    pub fixed_address: Option<Ipv4Addr>,
+    /// `internal: true`: this network gives no way out.
+    pub is_internal: bool,
+}
+
+/// What the name of a service resolves to inside its networks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum EndpointMode {
+    /// The service's virtual address.
+    #[default]
+    Virtual,
+    /// The addresses of its replicas (`dnsrr`).
+    Replicas,
+}
+
+/// The networks of a service and its names in them. The default value stands for the stack's default network.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceNetworks {
+    /// The networks that it joins, in order of `network`. Empty means the default network, without aliases.
+    pub attachments: Vec<Attachment>,
+    /// `container_name`, in lower case: one more name in all of its networks.
+    pub container_name: Option<String>,
+    /// `links`: names that only this service uses for others of its stack, in lower case.
+    pub links: BTreeMap<String, ServiceName>,
+    /// `external_links`: names that only this service uses, each for another name of its networks. All in lower case.
+    pub external_links: BTreeMap<String, String>,
+    /// What its name resolves to.
+    pub endpoint_mode: EndpointMode,
+}
+
+/// A node's claim on a subnet of the container pool.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SubnetClaim {
+    /// The subnet.
+    pub subnet: Ipv4Net,
+    /// When the node claimed it, by its own clock.
+    pub since: Wall,
+    /// True once a container has had an address in it. It never goes back.
+    pub was_used: bool,
+}
+
+/// The kind of a node's WireGuard device.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TunnelKind {
+    /// The kernel's device.
+    Kernel,
+    /// A process of dunlin behind a TUN device.
+    UserSpace,
+}
+
+/// A node's end of the tunnels between hosts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TunnelInfo {
+    /// Its WireGuard public key. It lasts as long as the node's identity.
+    pub public_key: [u8; 32],
+    /// The UDP port, at the addresses in the node's header.
+    pub port: u16,
+    /// The kind of its device.
+    pub kind: TunnelKind,
+}
+
+/// The part of a node's header that the service network needs. A node without it takes no part.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeNetwork {
+    /// Its tunnel. The agent sets this.
+    pub tunnel: TunnelInfo,
+    /// The subnets that it claims. The core sets these.
+    pub subnets: Vec<SubnetClaim>,
+}

@@ -1,0 +1,154 @@
+//! What one host's tunnel and firewall must do.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::NetworkName;
+use ipnet::Ipv4Net;
+
+use crate::map::{Host, Location, NetworkMap, Pools, PortAlias, Service, gateway};
+
+/// The wanted state of one host's part of the network. It is complete: applying it needs no earlier plan.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HostPlan {
+    /// The cluster's address ranges.
+    pub pools: Pools,
+    /// The host's own address in the container pool; none until it has won a subnet.
+    pub address: Option<Ipv4Addr>,
+    /// The subnets on this host's bridges, lost ones included.
+    pub subnets: Vec<Ipv4Net>,
+    /// The other hosts with a tunnel.
+    pub peers: Vec<Peer>,
+    /// The networks that have a member on this host. The sender's host decides, so it needs no others.
+    pub networks: BTreeMap<NetworkName, Network>,
+    /// The containers of this host whose networks are all internal. They reach nothing but members of these.
+    pub internal: BTreeSet<Ipv4Addr>,
+    /// The virtual addresses of the services in those networks.
+    pub virtual_addresses: BTreeMap<Ipv4Addr, Backends>,
+    /// All containers that have not ended, on hosts that are not down. Connections to any other address are dead.
+    pub live: BTreeSet<Ipv4Addr>,
+}
+
+/// Another host with a tunnel.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Peer {
+    /// Its node.
+    pub node: NodeId,
+    /// Its WireGuard public key.
+    pub public_key: [u8; 32],
+    /// Where its tunnel listens, best first.
+    pub endpoints: Vec<SocketAddr>,
+    /// The subnets that are routed to it, and from which it may send.
+    pub subnets: Vec<Ipv4Net>,
+    /// True if its node is down.
+    pub is_down: bool,
+}
+
+/// One Compose network, as one host sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Network {
+    /// The members on this host: containers, and the host's own addresses if a process or a host-network container is one.
+    pub senders: BTreeSet<Ipv4Addr>,
+    /// The members on all hosts. A host that is a member stands here with its pool address and its service address.
+    pub members: BTreeSet<Ipv4Addr>,
+    /// Fixed addresses from Compose files. They are translated for `senders` only, since any network may use any address.
+    pub fixed_addresses: BTreeMap<Ipv4Addr, Backends>,
+}
+
+/// Where a stable address leads.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Backends {
+    /// The containers that get new connections, sorted. Without any, connections are refused.
+    pub addresses: Vec<Ipv4Addr>,
+    /// Port numbers that are translated too.
+    pub port_aliases: Vec<PortAlias>,
+}
+
+impl HostPlan {
+    /// The plan for the host of node `me`.
+    #[must_use]
+    pub fn new(map: &NetworkMap, me: NodeId) -> Self {
+        let own = map.hosts.get(&me);
+        let lost = own.map_or(&[][..], |host| &host.lost_subnets);
+        let others = map.hosts.iter().filter(|(node, _)| **node != me);
+        let mut plan = Self {
+            pools: map.pools,
+            address: own.and_then(Host::pool_address),
+            subnets: own.iter().flat_map(|host| &host.subnets).chain(lost).copied().collect(),
+            peers: others.filter_map(|(node, host)| Peer::new(*node, host, lost)).collect(),
+            networks: BTreeMap::new(),
+            internal: BTreeSet::new(),
+            virtual_addresses: BTreeMap::new(),
+            live: BTreeSet::new(),
+        };
+        plan.add_senders(map, me);
+        map.services.values().for_each(|service| plan.add_members(map, me, service));
+        plan
+    }
+
+    fn add_senders(&mut self, map: &NetworkMap, me: NodeId) {
+        let mut with_way_out = BTreeSet::new();
+        for service in map.services.values() {
+            for replica in service.replicas.iter().filter(|replica| replica.node == me) {
+                let senders = match replica.location {
+                    Location::Container(address) => {
+                        if service.is_internal() { &mut self.internal } else { &mut with_way_out }.insert(address);
+                        Vec::from([address])
+                    }
+                    Location::Host => self.subnets.iter().copied().map(gateway).collect(),
+                    Location::Outside => continue,
+                };
+                for name in service.networks.keys() {
+                    self.networks.entry(name.clone()).or_default().senders.extend(&senders);
+                }
+            }
+        }
+        self.internal.retain(|address| !with_way_out.contains(address));
+    }
+
+    fn add_members(&mut self, map: &NetworkMap, me: NodeId, service: &Service) {
+        let mut members: Vec<Ipv4Addr> = service.replicas.iter().filter_map(|r| map.address_from(me, r)).collect();
+        self.live.extend(&members);
+        if !service.networks.keys().any(|name| self.networks.contains_key(name)) {
+            return;
+        }
+        let on_host = service.replicas.iter().filter(|replica| replica.location == Location::Host);
+        for host in on_host.filter_map(|replica| map.hosts.get(&replica.node)) {
+            members.extend(host.pool_address());
+            if let IpAddr::V4(address) = host.service_address {
+                members.push(address);
+            }
+        }
+        let addresses: BTreeSet<Ipv4Addr> = service.serving().filter_map(|r| map.address_from(me, r)).collect();
+        let backends =
+            Backends { addresses: addresses.into_iter().collect(), port_aliases: service.port_aliases.clone() };
+        for (name, membership) in &service.networks {
+            let Some(network) = self.networks.get_mut(name) else { continue };
+            network.members.extend(&members);
+            network.fixed_addresses.extend(membership.fixed_address.map(|address| (address, backends.clone())));
+        }
+        self.virtual_addresses.extend(service.virtual_address.map(|address| (address, backends)));
+    }
+
+    /// True if this host lets one of its senders open a connection to an address of the container pool.
+    #[must_use]
+    pub fn permits(&self, from: Ipv4Addr, to: Ipv4Addr) -> bool {
+        self.networks.values().any(|network| network.senders.contains(&from) && network.members.contains(&to))
+    }
+}
+
+impl Peer {
+    /// The peer for a host with a tunnel. `shadowed` are the subnets that our own bridges still hold.
+    fn new(node: NodeId, host: &Host, shadowed: &[Ipv4Net]) -> Option<Self> {
+        let tunnel = host.tunnel?;
+        Some(Self {
+            node,
+            public_key: tunnel.public_key,
+            endpoints: host.addresses.iter().map(|address| SocketAddr::new(*address, tunnel.port)).collect(),
+            subnets: host.subnets.iter().filter(|subnet| !shadowed.contains(subnet)).copied().collect(),
+            is_down: host.is_down,
+        })
+    }
+}
