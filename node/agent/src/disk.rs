@@ -16,7 +16,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use dunlin_core::query::register_text;
+use dunlin_core::text::register_text;
 use dunlin_gossip::contract::{PersistOp, PersistSeq};
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;

@@ -36,6 +36,7 @@ mod rollout;
 pub mod storage;
 #[cfg(test)]
 mod test_node;
+pub mod text;
 pub mod view;
 
 pub use boot::Base;

@@ -20,7 +20,7 @@ use dunlin_gossip::wire::RecordId;
 
 use crate::contract::EventKind;
 use crate::engine::Node;
-use crate::query;
+use crate::text::register_text;
 
 /// Nothing.
 const NONE: u64 = 0;
@@ -89,7 +89,7 @@ impl Node {
     pub(crate) fn left_out(&mut self, id: &RecordId) {
         let text = alloc::format!(
             "{} made this agent ({}) panic; its meaning is left out here, the record is kept and passed on",
-            query::register_text(id),
+            register_text(id),
             self.config.header.version
         );
         self.log.node(NoticeLevel::Error, EventKind::Node, self.me, text);

@@ -6,6 +6,7 @@ use dunlin_core::Node;
 use dunlin_core::contract::{Problem, ProblemKind};
 use dunlin_core::query::{self, ask, trust::Rostered};
 use dunlin_core::storage::Cluster;
+use dunlin_core::text::published_name;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey, ServiceName, StackName};
@@ -83,10 +84,10 @@ pub(crate) fn name(node: &Node, id: NodeId) -> String {
     known_name(node, id).unwrap_or_else(|| id.to_string())
 }
 
-/// The same; none of a node of which nothing is held, as after its removal.
+/// The name that a node publishes, or else the name in its admission. None after its removal.
 pub(crate) fn known_name(node: &Node, id: NodeId) -> Option<String> {
-    let header = node.view().nodes().get(&id).and_then(|known| known.header.as_deref());
-    header.map(|h| h.name.to_string()).or_else(|| node.admission_of(id).map(|entry| entry.name.to_string()))
+    let published = published_name(node.view(), id).cloned();
+    published.or_else(|| Some(node.admission_of(id)?.name)).map(|name| name.to_string())
 }
 
 /// The node that a request names, with the nodes that it admitted and the tokens that it issued.

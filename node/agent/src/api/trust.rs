@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{Problem, ProblemKind, Request};
-use dunlin_core::query::trust::{AdmittedRow, token_text};
+use dunlin_core::query::trust::AdmittedRow;
+use dunlin_core::text::token_text;
 use dunlin_gossip::model::{Asker, TokenId};
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dunlin_core::query::{self, AllocationRow, NodeRow};
+use dunlin_core::text::register_text;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::time::Instant;
 
@@ -72,7 +73,7 @@ impl Agent {
         let lives = |row: &&NodeRow| matches!(row.state, Some(MemberState::Alive | MemberState::Suspect));
         let named = names(nodes.iter().filter(lives).map(|row| row.name.as_str()));
         checks.extend([members(&sight), voters(&sight), named, versions(&nodes), state(&sight), conflicts(&sight)]);
-        checks.push(records(&sight, &self.node.view().damaged().map(query::register_text).collect::<Vec<_>>()));
+        checks.push(records(&sight, &self.node.view().damaged().map(register_text).collect::<Vec<_>>()));
         checks.extend([replicas(&query::allocations(&self.node)), writers(&sight), room(&sight)]);
         Examined { checks, dns: listens.to_vec(), zone: zone.to_owned(), cluster }
     }

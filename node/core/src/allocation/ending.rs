@@ -7,7 +7,7 @@ use dunlin_gossip::model::Phase;
 
 use super::Own;
 use crate::contract::Exit;
-use crate::query::miss::bytes;
+use crate::text::bytes;
 
 impl Own {
     /// Why the current run ended. If this node stopped it for its health, the cause replaces the signal.

@@ -13,8 +13,8 @@ use super::Own;
 use super::uptime::MIN_UPTIME;
 use crate::contract::Outputs;
 use crate::engine::Node;
-use crate::query::ask;
 use crate::storage::homes::keeps_data;
+use crate::text::node_name;
 
 /// The longest grace period of a container that has nothing to save. A guess.
 pub(super) const SHORT_GRACE: Duration = Duration::from_secs(1);
@@ -34,6 +34,6 @@ impl Node {
         if let Some(own) = self.owned.map.get_mut(&id) {
             own.has_short_grace = own.has_nothing_to_save(now);
         }
-        self.stop(id, &format!("{} holds the claim that wins", ask::name(&self.view, winner)), now, out);
+        self.stop(id, &format!("{} holds the claim that wins", node_name(&self.view, winner)), now, out);
     }
 }

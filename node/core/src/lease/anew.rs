@@ -19,8 +19,8 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{ProblemKind, Reply};
 use crate::engine::Node;
-use crate::query::ask;
 use crate::requests::{Batch, listed, problem};
+use crate::text::node_name;
 
 impl Node {
     /// How many of these nodes belong to the cluster, so that they may vote again one day.
@@ -46,7 +46,7 @@ impl Node {
             let text = format!(
                 "{} has not named any voters yet, as the first node does by itself; start it, or if it is lost for \
                  good remove it before: dunlin node rm",
-                ask::name(&self.view, first)
+                node_name(&self.view, first)
             );
             return Err(problem(ProblemKind::BadRequest, &text));
         }
@@ -77,6 +77,6 @@ impl Node {
         let removed = self.voters().voters.iter().copied().filter(|node| !roster.admits(*node));
         let is_silent = |state| matches!(state, MemberState::Suspect | MemberState::Down);
         let silent = self.gossip.members().filter(|(_, state)| is_silent(*state)).map(|(node, _)| node);
-        listed(removed.chain(silent).map(|node| ask::name(&self.view, node)).collect())
+        listed(removed.chain(silent).map(|node| node_name(&self.view, node)).collect())
     }
 }

@@ -18,7 +18,7 @@ use crate::allocation::Own;
 use crate::claims::rules;
 use crate::contract::{DriverCommand, EventKind, Output, Outputs};
 use crate::engine::Node;
-use crate::query::ask;
+use crate::text::node_name;
 use crate::view::View;
 
 /// Who looks for a lease without a claim gives it back after so long without asking for it again.
@@ -267,7 +267,7 @@ fn why(view: &View, refused: Option<Why>) -> String {
         Some(Why::Booted) => {
             format!("; a voter has just started or was just named, and grants nothing for up to {} s", ANEW.as_secs())
         }
-        Some(Why::Held(node)) => format!("; {} has it", ask::name(view, node)),
+        Some(Why::Held(node)) => format!("; {} has it", node_name(view, node)),
         Some(Why::Ballot(_)) => "; another node asks for it too".to_string(),
         Some(Why::List(version)) => format!("; a voter knows version {version} of the voters"),
         Some(Why::Full) => "; a voter keeps as many grants as it can".to_string(),

@@ -23,7 +23,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use crate::claims::takeover::Judgement;
 use crate::engine::Node;
-use crate::query::ask;
+use crate::text::node_name;
 use crate::view::{InForce, View};
 
 /// How far this node's own drain has come, and what it has seen of all.
@@ -170,7 +170,7 @@ impl Node {
             // Who is to be the only one goes as soon as there is another; who is not ready serves nobody.
             let goes_first = matches!(force.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
             if is_same && (alloc.ready || goes_first) {
-                return Judgement::Stop(format!("its node is drained, and {} has it", ask::name(&self.view, node)));
+                return Judgement::Stop(format!("its node is drained, and {} has it", node_name(&self.view, node)));
             }
         }
         Judgement::Keep

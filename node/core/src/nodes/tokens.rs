@@ -18,8 +18,8 @@ use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
 use crate::contract::{EventKind, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::query::trust::token_text;
 use crate::requests::{Batch, listed, problem};
+use crate::text::token_text;
 
 /// For so long an expired token is kept.
 const KEPT: Duration = Duration::from_secs(24 * 3_600);

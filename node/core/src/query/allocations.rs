@@ -11,9 +11,10 @@ use dunlin_gossip::wire::RecordId;
 use super::behind::{follows, held_back};
 use super::miss::{self, all_reasons};
 use super::waves::{about_to_be, stays};
-use super::{AllocationRow, ask, node_name, ports, replica_text, unclaimed};
+use super::{AllocationRow, ask, ports, unclaimed};
 use crate::allocation::learn::learns;
 use crate::engine::Node;
+use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
 /// All allocations, and the replicas that wait for one, in the order of their names.
@@ -72,9 +73,9 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
     let reservation = if alloc.holds_room() { alloc.reservation } else { Resources::default() };
     AllocationRow {
         id: id.to_string(),
-        replica: replica_text(node, &alloc.replica),
+        replica: replica_text(node.view(), &alloc.replica),
         service: alloc.replica.service.to_string(),
-        node: node_name(node, at),
+        node: node_name(node.view(), at),
         node_id: at.to_string(),
         phase: if view.stands(at) || !alloc.holds_room() { alloc.phase.as_str() } else { "lost" },
         ready: alloc.ready && view.stands(at),
@@ -112,9 +113,9 @@ fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
     let phase = if end.succeeded { Phase::Exited } else { Phase::Failed };
     AllocationRow {
         id: AllocId::of(&end.replica, end.epoch, end.node).to_string(),
-        replica: replica_text(node, &end.replica),
+        replica: replica_text(node.view(), &end.replica),
         service: end.replica.service.to_string(),
-        node: node_name(node, end.node),
+        node: node_name(node.view(), end.node),
         node_id: end.node.to_string(),
         phase: phase.as_str(),
         ready: false,
@@ -136,7 +137,7 @@ fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
 fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[String]) -> AllocationRow {
     AllocationRow {
         id: String::new(),
-        replica: replica_text(node, replica),
+        replica: replica_text(node.view(), replica),
         service: replica.service.to_string(),
         node: String::new(),
         node_id: String::new(),

@@ -7,10 +7,10 @@ use alloc::string::String;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, ServiceKey, Slot, UpdateOrder, Workload};
 
-use super::{node_name, replica_text};
 use crate::engine::Node;
 use crate::images;
 use crate::rollout::Turns;
+use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
 /// Why an allocation does not make way for its new revision, if that did not begin on its node.
@@ -39,7 +39,7 @@ pub(super) fn holds_up(node: &Node, key: &ServiceKey, force: &InForce) -> Option
     let old = || view.of_service(key).filter(is_old);
     let refused = old().find_map(|(at, _, alloc)| {
         let why = held_back(node, at, alloc)?;
-        Some(format!("{} on {} {why}", replica_text(node, &alloc.replica), node_name(node, at)))
+        Some(format!("{} on {} {why}", replica_text(node.view(), &alloc.replica), node_name(node.view(), at)))
     });
     let Workload::Docker(image) = &force.service.spec.workload else { return refused };
     refused.or_else(|| {
@@ -48,7 +48,7 @@ pub(super) fn holds_up(node: &Node, key: &ServiceKey, force: &InForce) -> Option
         let waits = has_turn
             && view.update_policy(key).order == UpdateOrder::StopFirst
             && view.is_superseded(&next.replica, force.revision);
-        let (next, at) = (replica_text(node, &next.replica), node_name(node, at));
+        let (next, at) = (replica_text(node.view(), &next.replica), node_name(node.view(), at));
         waits.then(|| format!("{next} is next, once {at} has image {}", images::as_written(&force.service.spec, image)))
     })
 }

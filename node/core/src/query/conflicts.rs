@@ -17,8 +17,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::node_name;
 use crate::engine::Node;
+use crate::text::node_name;
 use crate::view::{merged_orders, merged_rollout};
 
 /// The path of a field that is a moment, told as one.
@@ -199,7 +199,7 @@ fn version(node: &Node, record: &Record, in_force: bool, force: &BTreeMap<String
         in_force,
         removed: record.payload().is_none(),
         author: record.asker().to_string(),
-        node: author.map_or_else(String::new, |id| node_name(node, id)),
+        node: author.map_or_else(String::new, |id| node_name(node.view(), id)),
         node_id: author.map_or_else(String::new, |id| id.to_string()),
         hlc: record.hlc().0,
         at_ms: record.hlc().wall().0,
@@ -209,7 +209,7 @@ fn version(node: &Node, record: &Record, in_force: bool, force: &BTreeMap<String
 
 fn what(node: &Node, id: &RecordId) -> String {
     if let Some(about) = id.ordered_node() {
-        return alloc::format!("node:{}", node_name(node, about));
+        return alloc::format!("node:{}", node_name(node.view(), about));
     }
     match id.kind {
         Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => String::from_utf8_lossy(&id.key).into_owned(),

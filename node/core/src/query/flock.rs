@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::ModelObject;
 use super::volumes::home_name;
 use crate::engine::Node;
+use crate::text::published_name;
 
 /// Nodes and services.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -138,7 +139,7 @@ fn of_service(node: &Node, key: &ServiceKey) -> Option<FlockService> {
     }
     service.spec.workload = Workload::Exec(Exec { argv: Vec::new(), working_dir: None, user: None });
     let running = view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live());
-    let place = |owner: NodeId| Some(view.nodes().get(&owner)?.header.as_deref()?.name.to_string());
+    let place = |owner: NodeId| published_name(view, owner).map(ToString::to_string);
     let (mut on, mut nodes) = (BTreeMap::new(), Vec::new());
     for (owner, _, alloc) in running {
         match (alloc.replica.slot, place(owner)) {

@@ -9,9 +9,9 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, ReplicaKey};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{node_name, replica_text};
 use crate::allocation::past::PastAllocation;
 use crate::engine::Node;
+use crate::text::{node_name, replica_text};
 
 /// An allocation that has run and is gone, or stopping.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
@@ -42,8 +42,8 @@ pub fn past_allocations(node: &Node) -> Vec<PastAllocationRow> {
     all.dedup_by_key(|past| past.id);
     let row = |past: PastAllocation| PastAllocationRow {
         id: past.id.to_string(),
-        replica: replica_text(node, &past.replica),
-        node: node_name(node, past.node),
+        replica: replica_text(node.view(), &past.replica),
+        node: node_name(node.view(), past.node),
         revision: past.revision.to_string(),
         restarts: past.restarts,
     };
@@ -64,7 +64,8 @@ pub fn node_of_allocation(node: &Node, id: AllocId) -> Option<NodeId> {
 #[must_use]
 pub fn logs_of(node: &Node, text: &str, follow: bool) -> Option<(NodeId, AllocId)> {
     let is_text = |replica: &str| replica == text || replica.split_once('/').is_some_and(|(_, rest)| rest == text);
-    let means = |replica: &ReplicaKey| is_text(&replica_text(node, replica)) || is_text(&alloc::format!("{replica}"));
+    let means =
+        |replica: &ReplicaKey| is_text(&replica_text(node.view(), replica)) || is_text(&alloc::format!("{replica}"));
     let view = node.view();
     let mut best = None;
     // To write a replica's name costs more than to see that it is another service's.

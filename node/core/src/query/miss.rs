@@ -12,12 +12,13 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot};
 
 use super::volumes::whereabouts;
-use super::{ask, node_name, rollouts, unclaimed};
+use super::{ask, rollouts, unclaimed};
 use crate::engine::Node;
 use crate::nodes::drain;
 use crate::placement::preempt::MAX_AT_ONCE;
 use crate::placement::{Candidate, Ground, Misfit, Room, Scene, Waiting};
 use crate::rollout::dependency;
+use crate::text::{bytes, cpus, node_name};
 use crate::view::{InForce, View};
 
 /// Why a service is not as it should be.
@@ -87,7 +88,7 @@ fn held_up(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> 
         return Some("runs to its end, or to the drain's deadline".to_string());
     }
     if let Some((successor, _)) = drain::successors(node.view(), &alloc.replica).next() {
-        return Some(format!("goes once it is ready on {}", node_name(node, successor)));
+        return Some(format!("goes once it is ready on {}", node_name(node.view(), successor)));
     }
     if !has_turn {
         return Some("goes after others of its service".to_string());
@@ -249,25 +250,6 @@ fn short(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option<St
     (need > most).then(|| format!("{what}: asks {}, {} left", text(need), text(most)))
 }
 
-/// Thousandths as cpus: `0.25`.
-pub(crate) fn cpus(milli: u64) -> String {
-    let text = format!("{}.{:03}", milli / 1_000, milli % 1_000);
-    text.trim_end_matches('0').trim_end_matches('.').to_string()
-}
-
-/// Bytes in the largest unit that leaves at least one.
-pub(crate) fn bytes(amount: u64) -> String {
-    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let fitting = units.into_iter().find(|(shift, _)| amount >= 1 << shift);
-    let Some((shift, unit)) = fitting else { return format!("{amount} B") };
-    let tenths = (amount >> (shift - 10)) * 10 / 1_024;
-    if tenths.is_multiple_of(10) {
-        format!("{} {unit}", tenths / 10)
-    } else {
-        format!("{}.{} {unit}", tenths / 10, tenths % 10)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use dunlin_gossip::model::{ServiceName, StackName};
@@ -297,11 +279,5 @@ mod tests {
         assert_eq!(found, ["65", "66", "65"], "one of each service and revision at least");
         let found = [tell(&own, 1), tell(&own, 1)].concat();
         assert_eq!(found, ["67", "68"], "a slot that is a node has its own");
-    }
-
-    #[test]
-    fn amounts_are_read_at_a_glance() {
-        assert_eq!([cpus(64_000), cpus(250), cpus(0)], ["64", "0.25", "0"]);
-        assert_eq!([bytes(1 << 30), bytes(3 << 29), bytes(64 << 20), bytes(7)], ["1 GiB", "1.5 GiB", "64 MiB", "7 B"]);
     }
 }

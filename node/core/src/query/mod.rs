@@ -27,13 +27,11 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Allocation, DeviceGroup, DriverKind, PortSpec, ReplicaKey, ServiceKey, ServiceSpec, Slot, StackManifest, StackName,
     Workload,
 };
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::{Kind, RecordId};
 
 pub use allocations::{allocations, allocations_of};
 pub use conflicts::{ConflictRow, FieldRow, VersionRow, conflict_named, conflicts};
@@ -54,6 +52,7 @@ use waves::{wave_row, wave_text};
 use crate::engine::Node;
 use crate::images;
 use crate::placement::{self, Waiting};
+use crate::text::{node_name, register_text, token_text};
 use crate::view::{InForce, View};
 
 /// All nodes, in the order of their names.
@@ -226,31 +225,11 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
         failed: node.failed,
         left_out: node.view().left_out().map(register_text).collect(),
         waves: node.view().waves().map(|(stack, _)| wave_text(node, stack)).collect(),
-        voters: node.voters().voters.iter().map(|id| node_name(node, *id)).collect(),
+        voters: node.voters().voters.iter().map(|id| node_name(node.view(), *id)).collect(),
         voters_version: node.voters().version,
         voters_trouble: node.lacks_majority(),
         leases: node.lease_texts(now),
         counts: node.counts(),
-    }
-}
-
-/// A register as people see it.
-#[must_use]
-pub fn register_text(id: &RecordId) -> String {
-    match id.kind {
-        Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => {
-            let word = if matches!(id.kind, Kind::STACK | Kind::WAVE) { "stack" } else { "service" };
-            alloc::format!("{word} {}", String::from_utf8_lossy(&id.key))
-        }
-        Kind::ROLLOUT => alloc::format!("rollout of {}", String::from_utf8_lossy(&id.key)),
-        Kind::REVISION => alloc::format!("kept revision {}", String::from_utf8_lossy(&id.key)),
-        Kind::FAILURE => alloc::format!("failure {}", String::from_utf8_lossy(&id.key)),
-        Kind::VOTERS => "the list of voters".to_string(),
-        Kind::FINISH => alloc::format!("end of {}", String::from_utf8_lossy(&id.key)),
-        Kind::TOKEN => alloc::format!("token {}", dunlin_gossip::id::hex(&id.key)),
-        Kind::NODE_ORDERS => alloc::format!("orders of node {}", dunlin_gossip::id::hex(&id.key)),
-        Kind::VOLUME => alloc::format!("home of volume {}", String::from_utf8_lossy(&id.key)),
-        _ => alloc::format!("{id:?}"),
     }
 }
 
@@ -260,9 +239,9 @@ pub fn tokens(node: &Node) -> Vec<TokenRow> {
     let tokens = node.view().tokens().values();
     tokens
         .map(|token| TokenRow {
-            id: alloc::format!("{:016x}", token.id.0),
+            id: token_text(token.id),
             label: token.label.clone(),
-            issuer: node_name(node, token.issuer),
+            issuer: node_name(node.view(), token.issuer),
             created_ms: token.created.0,
             expires_ms: token.expires.0,
             used: node.token_users(token.id).len(),
@@ -320,20 +299,6 @@ fn unclaimed(node: &Node, key: &ServiceKey, force: &InForce) -> Vec<ReplicaKey> 
     let view = node.view();
     wanted.retain(|replica| !view.is_taken(replica, force.revision) && view.opens(replica, force));
     wanted
-}
-
-fn node_name(node: &Node, id: NodeId) -> String {
-    let known = node.view().nodes().get(&id).and_then(|n| n.header.as_ref());
-    known.map_or_else(|| alloc::format!("{id:?}"), |header| header.name.to_string())
-}
-
-/// A replica as people call it, `stack/service.slot`: a global service's slot is named by its node.
-#[must_use]
-pub fn replica_text(node: &Node, replica: &ReplicaKey) -> String {
-    match replica.slot {
-        Slot::Node(at) => alloc::format!("{}.{}", replica.service, node_name(node, at)),
-        Slot::Number(_) | Slot::Run(..) => replica.to_string(),
-    }
 }
 
 const fn driver_word(driver: DriverKind) -> &'static str {

@@ -9,9 +9,9 @@ use dunlin_names::Instance;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::replica_text;
 use crate::dns_names;
 use crate::engine::Node;
+use crate::text::{node_name, replica_text};
 
 /// An allocation as names see it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
@@ -73,12 +73,11 @@ fn why_not(state: Option<MemberState>, alloc: &Allocation) -> &'static str {
 }
 
 fn row(node: &Node, id: dunlin_gossip::id::NodeId, alloc: &Allocation, why_not: String) -> NamedRow {
-    let header = node.view().nodes().get(&id).and_then(|known| known.header.as_ref());
     let endpoint = alloc.endpoint.as_ref();
     let ports = endpoint.into_iter().flat_map(|endpoint| &endpoint.ports).filter(|port| port.reach == Reach::Flock);
     NamedRow {
-        replica: replica_text(node, &alloc.replica),
-        node: header.map_or_else(|| id.to_string(), |header| header.name.to_string()),
+        replica: replica_text(node.view(), &alloc.replica),
+        node: node_name(node.view(), id),
         address: endpoint.map(|endpoint| endpoint.instance.unwrap_or(endpoint.node).to_string()),
         ports: ports.map(|port| alloc::format!("{}={}/{}", port.name, port.outer, port.protocol.as_str())).collect(),
         answered: why_not.is_empty(),

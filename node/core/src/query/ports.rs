@@ -12,9 +12,10 @@ use dunlin_gossip::model::{
     StackName,
 };
 
-use super::ask::{self, Move};
+use super::ask::Move;
 use crate::requests::contradictions::exclude;
 use crate::requests::listed;
+use crate::text::node_name;
 use crate::view::View;
 
 /// `address:port/protocol` of each port of an allocation that has started.
@@ -112,7 +113,7 @@ fn shared_port(
 
 fn live_nodes(view: &View, key: &ServiceKey) -> BTreeSet<String> {
     let live = view.of_service(key).filter(|(.., alloc)| alloc.phase.is_live());
-    live.map(|(node, ..)| ask::name(view, node)).collect()
+    live.map(|(node, ..)| node_name(view, node)).collect()
 }
 
 /// The names of the nodes on which a service runs after these changes.

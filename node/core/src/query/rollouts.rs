@@ -14,10 +14,11 @@ use serde::Serialize;
 
 use super::behind::holds_up;
 use super::miss::reasons;
-use super::{done, node_name, replica_text, wanted, workload_text};
+use super::{done, wanted, workload_text};
 use crate::engine::Node;
 use crate::rollout;
 use crate::rollout::dependency;
+use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
 /// A service's rollout.
@@ -176,7 +177,7 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
 fn last_write(node: &Node, key: &ServiceKey) -> Option<WriteRow> {
     let record = node.gossip().state().value(&RecordId::service(key)).filter(|_| !node.awaits_merge(key))?;
     let author = record.asker().to_string();
-    Some(WriteRow { hlc: record.hlc().0, author, node: node_name(node, record.author()?.node) })
+    Some(WriteRow { hlc: record.hlc().0, author, node: node_name(node.view(), record.author()?.node) })
 }
 
 /// Names a replica of the revision in force that has crashed, turned unhealthy or failed for good, with the reason.
@@ -190,7 +191,7 @@ fn fallen(node: &Node, key: &ServiceKey, force: &InForce) -> Option<String> {
         let has_fallen = alloc.ready_once || alloc.restarts > 0;
         alloc.phase == Phase::Failed || (has_fallen && !alloc.ready && alloc.phase.is_live())
     })?;
-    let (replica, why) = (replica_text(node, &down.replica), &down.detail);
+    let (replica, why) = (replica_text(node.view(), &down.replica), &down.detail);
     Some(if down.phase == Phase::Failed {
         let remedy = alloc::format!("deploy a better one, or start all anew: dunlin restart {key}");
         alloc::format!("{replica} failed and is not started again: {why}; {remedy}")
@@ -291,7 +292,7 @@ pub(super) fn seeking(node: &Node, key: &ServiceKey, force: &InForce) -> Option<
 
 /// Why it finds none, if there are reasons. The old one runs on where the new one starts first.
 pub(super) fn without_room(node: &Node, first: &ReplicaKey, force: &InForce, reasons: &[String]) -> Option<String> {
-    let (text, reasons) = (replica_text(node, first), reasons.join("; "));
+    let (text, reasons) = (replica_text(node.view(), first), reasons.join("; "));
     let why = if node.view().is_taken(first, force.revision) {
         alloc::format!("{text} has no room beside the old one: {reasons}; make room, or let the old one stop first")
     } else {
@@ -307,9 +308,9 @@ fn canaries_wait(canary: &Canary, updated: usize, wanted: &[ReplicaKey]) -> bool
 
 fn failure(node: &Node, failure: &Failure) -> FailureRow {
     FailureRow {
-        replica: replica_text(node, &failure.replica),
+        replica: replica_text(node.view(), &failure.replica),
         revision: failure.revision.to_string(),
-        node: node_name(node, failure.node),
+        node: node_name(node.view(), failure.node),
         reason: failure.reason.clone(),
         at_ms: failure.at.0,
     }

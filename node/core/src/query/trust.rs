@@ -10,6 +10,7 @@ use dunlin_gossip::wire::{Class, Kind};
 use serde::Serialize;
 
 use crate::engine::Node;
+use crate::text::{published_name, token_text};
 
 /// A node that was once admitted.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,16 +33,11 @@ pub fn rostered(node: &Node) -> Vec<Rostered> {
     entries
         .map(|entry| Rostered {
             node: entry.node,
-            name: name(node, &entry),
+            name: published_name(node.view(), entry.node).unwrap_or(&entry.name).to_string(),
             removed: node.gossip().roster().is_removed(entry.node),
             entry,
         })
         .collect()
-}
-
-fn name(node: &Node, entry: &RosterEntry) -> String {
-    let header = node.view().nodes().get(&entry.node).and_then(|known| known.header.as_ref());
-    header.map_or_else(|| entry.name.to_string(), |header| header.name.to_string())
 }
 
 /// A node that another one let in.
@@ -81,10 +77,4 @@ pub fn admitted_by(node: &Node, who: NodeId) -> Vec<AdmittedRow> {
 #[must_use]
 pub fn tokens_of(node: &Node, issuer: NodeId) -> Vec<TokenId> {
     node.view().tokens().values().filter(|token| token.issuer == issuer).map(|token| token.id).collect()
-}
-
-/// A token's id as people see it.
-#[must_use]
-pub fn token_text(id: TokenId) -> String {
-    alloc::format!("{:016x}", id.0)
 }

@@ -10,9 +10,9 @@ use dunlin_gossip::model::{Home, ServiceKey, VolumeName};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::ask::name;
 use crate::engine::Node;
 use crate::placement::Misfit;
+use crate::text::{node_name, published_name};
 use crate::view::View;
 
 /// A volume that has a home.
@@ -57,9 +57,9 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
 
 /// The name of a node that has data. If it does not belong any more, the one that it had then.
 pub(super) fn home_name(view: &View, node: NodeId) -> String {
-    let is_known = view.nodes().get(&node).is_some_and(|known| known.header.is_some());
+    let is_known = published_name(view, node).is_some();
     let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
-    homes.find_map(|home| home.name.0.as_ref()).map_or_else(|| name(view, node), ToString::to_string)
+    homes.find_map(|home| home.name.0.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
 }
 
 /// Where the data is that keeps a replica off a node, and how that one is.

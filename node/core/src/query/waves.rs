@@ -7,11 +7,11 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Outcome, ReplicaKey, StackName};
 
-use super::node_name;
 use super::rows::{WaveNodeRow, WaveRow};
 use crate::engine::Node;
 use crate::rollout::dependency;
 use crate::rollout::wave;
+use crate::text::node_name;
 
 /// A stack's wave, if one is on.
 pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
@@ -34,7 +34,7 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
             (None, Some(MemberState::Alive)) => ("acting", "not well for long enough yet"),
         };
         stays |= matches!(state, "restarted" | "left-out" | "refused" | "left");
-        let name = node_name(node, *first);
+        let name = node_name(node.view(), *first);
         words.push(alloc::format!("{name}: {words_of}"));
         nodes.push(WaveNodeRow { node: name, state });
     }

@@ -32,6 +32,7 @@ use crate::nodes::tokens;
 use crate::query::{ask, trust};
 use crate::requests::ack::{Acks, WriteWait};
 use crate::requests::one_service::merged;
+use crate::text::node_name;
 use crate::view::{View, manifests, service_key};
 
 /// Records of one batch: a register, and its new value or none.
@@ -455,7 +456,7 @@ fn lacking(view: &View, gossip: &Gossip, ack: Ack, written: &Written) -> Vec<Str
 
 /// A warning that names nodes, if there are any.
 fn named(view: &View, what: &str, nodes: impl Iterator<Item = NodeId>) -> Option<String> {
-    let mut names: Vec<String> = nodes.map(|node| ask::name(view, node)).collect();
+    let mut names: Vec<String> = nodes.map(|node| node_name(view, node)).collect();
     names.sort_unstable();
     (!names.is_empty()).then(|| alloc::format!("{what}: {}", listed(names)))
 }

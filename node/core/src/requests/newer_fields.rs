@@ -13,8 +13,8 @@ use dunlin_gossip::wire::{Grasp, Kind, Record, RecordId};
 
 use crate::contract::{EventKind, ProblemKind, Reply};
 use crate::engine::Node;
-use crate::query;
 use crate::requests::{Batch, problem};
+use crate::text::register_text;
 
 impl Node {
     /// Refuses a batch that would drop fields of what is held. What is written again exactly as its author wrote it drops none.
@@ -50,7 +50,7 @@ impl Node {
 
     fn who_may(&self, id: &RecordId, record: &Record) -> String {
         let ordered = |node| alloc::format!("what is ordered of node {}", self.called(node).0);
-        let what = id.ordered_node().map_or_else(|| query::register_text(id), ordered);
+        let what = id.ordered_node().map_or_else(|| register_text(id), ordered);
         let mine = &self.config.header.version;
         let remedy = self.newer(record).map_or_else(
             || "no node that runs here knows them: upgrade one, or deploy the stack's whole file, which replaces them".to_string(),

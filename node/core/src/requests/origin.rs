@@ -12,8 +12,8 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{DeployOptions, Problem, ProblemKind};
 use crate::engine::Node;
-use crate::query::ask;
 use crate::requests::{Batch, listed};
+use crate::text::node_name;
 
 /// The longest path that Linux accepts.
 const MAX_FOLDER: usize = 4_096;
@@ -44,7 +44,7 @@ impl Node {
         let names = listed(removed);
         let mut warnings = Vec::from([format!("stack {stack}: not in the file, so stopped and removed: {names}")]);
         if let Some((last, new)) = self.last_origin(stack).zip(self.new_origin(options)).filter(|(a, b)| a != b) {
-            let place = |origin: Origin| format!("{} on {}", origin.folder, ask::name(&self.view, origin.node));
+            let place = |origin: Origin| format!("{} on {}", origin.folder, node_name(&self.view, origin.node));
             let (last, new) = (place(last), place(new));
             if removes_all && !options.replace {
                 return refuse(format!(

@@ -18,7 +18,7 @@ use dunlin_gossip::time::Duration;
 
 use crate::jobs::cron::{Dates, is_ever};
 use crate::placement::{self, Candidate, Misfit, Waiting, device};
-use crate::query::miss::{bytes, cpus};
+use crate::text::{bytes, cpus};
 use crate::view;
 
 /// Checks a stack. The warnings, or what is wrong with it: every fault, one line each.

@@ -34,6 +34,7 @@ use crate::contract::{EventKind, Outputs};
 use crate::engine::Node;
 use crate::placement::Waiting;
 use crate::placement::level::FULL;
+use crate::text::node_name;
 use crate::view::InForce;
 use search::{Found, Search, ground};
 pub(crate) use search::{Relief, shares};
@@ -374,8 +375,7 @@ impl Node {
     fn relieve(&mut self, relief: &Relief, force: &InForce, now: Instant, wall: Wall) {
         let Some(id) = self.claim(&relief.replica, force, &[], now, wall) else { return };
         self.tell_share(self.share.came.map(|came| came.at));
-        let known = self.view.nodes().get(&relief.from).and_then(|known| known.header.as_ref());
-        let name = known.map_or_else(|| relief.from.to_string(), |header| header.name.to_string());
+        let name = node_name(&self.view, relief.from);
         let percent = |level: u64| u8::try_from(level / (FULL / 100)).unwrap_or(u8::MAX);
         let (full, mean) = (percent(relief.level.0), percent(relief.level.1));
         let text = format!("from {name}, for this node's share: it is {full} % full, others {mean} %");

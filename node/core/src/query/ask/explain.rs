@@ -12,15 +12,16 @@ use dunlin_gossip::model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{due, index_of, name, refused_lately, replica_text, scene, untaken};
+use super::{due, index_of, refused_lately, scene, untaken};
 use crate::allocation::learn::{first, learns};
 use crate::engine::Node;
 use crate::placement::preempt::price;
 use crate::placement::rank::{rank, replica_hash};
 use crate::placement::{Candidate, Ground, Misfit, Score, Terms, Waiting, attribute, request_text};
-use crate::query::miss::{bytes, cpus, miss};
+use crate::query::miss::miss;
 use crate::query::volumes::whereabouts;
 use crate::rollout::dependency;
+use crate::text::{bytes, cpus, node_name, replica_text};
 use crate::view::{InForce, View};
 
 /// Why a replica is where it is.
@@ -131,7 +132,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, String> {
             (None, Some(MemberState::Alive) | None) => Some("it was not heard of yet".to_string()),
         };
         rows.push(CandidateRow {
-            node: name(view, *id),
+            node: node_name(view, *id),
             node_id: id.to_string(),
             place,
             rank: candidate.map(|c| rank(replica_hash(&replica), c.hash, c.weight).0),
@@ -152,7 +153,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, String> {
         priority: spec.priority,
         asks: asks(&force, &replica.service.stack, learnt(view, &replica, spec)),
         waits: dependency::waits(view, &replica.service),
-        on: claims.iter().map(|(_, node, _)| name(view, *node)).collect(),
+        on: claims.iter().map(|(_, node, _)| node_name(view, *node)).collect(),
         taken: claims.first().and_then(|(_, node, id)| taken(view, *node, *id)),
         k: crate::placement::K,
         nodes: rows,
@@ -181,7 +182,7 @@ fn has_begun(view: &View, replica: &ReplicaKey, node: NodeId, force: &InForce) -
 /// From whom a node took this for its share, if it did.
 fn taken(view: &View, node: NodeId, id: AllocId) -> Option<Taken> {
     let relieved = view.allocation(node, id)?.relieved()?;
-    let (by, from) = (name(view, node), name(view, relieved.node));
+    let (by, from) = (node_name(view, node), node_name(view, relieved.node));
     Some(Taken { by, from, full_pct: relieved.full, mean_pct: relieved.mean })
 }
 

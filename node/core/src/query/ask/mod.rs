@@ -29,6 +29,7 @@ use super::volumes::whereabouts;
 use crate::placement::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant};
 use crate::placement::{Candidate, Ground, Misfit, Scene, Waiting, order_key};
 use crate::rollout::Turns;
+use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 use turns::Rolling;
 
@@ -66,20 +67,6 @@ pub struct Headroom {
     pub memory_bytes: u64,
     /// Devices, in thousandths, in sum.
     pub device_milli: u64,
-}
-
-/// A node's name, or its id while that is not known.
-pub(crate) fn name(view: &View, node: NodeId) -> String {
-    let header = view.nodes().get(&node).and_then(|known| known.header.as_ref());
-    header.map_or_else(|| node.to_string(), |h| h.name.to_string())
-}
-
-/// A global service's slot is named by its node.
-fn replica_text(view: &View, replica: &ReplicaKey) -> String {
-    match replica.slot {
-        Slot::Node(at) => alloc::format!("{}.{}", replica.service, name(view, at)),
-        Slot::Number(_) | Slot::Run(..) => replica.to_string(),
-    }
 }
 
 /// Replicas that should run and of which nobody takes care, as far as nodes could decide it: the same on every node.
@@ -146,7 +133,7 @@ fn outvoted(
     let told = news.map(|replica| Move {
         replica: replica_text(view, &replica),
         action: "wait",
-        from: from(&replica).map(|node| name(view, node)).unwrap_or_default(),
+        from: from(&replica).map(|node| node_name(view, node)).unwrap_or_default(),
         to: String::new(),
         why: Vec::from(["no majority of the voters is left, without which none may run".to_string()]),
     });
@@ -274,7 +261,7 @@ fn placed<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
         if let Some(left) = left {
             preemption.end(left, |tenant| tenant.id.is_some() && tenant.replica == waiting.replica, ground);
         }
-        let text = |node: Option<NodeId>| node.map(|node| name(view, node)).unwrap_or_default();
+        let text = |node: Option<NodeId>| node.map(|node| node_name(view, node)).unwrap_or_default();
         let replica = replica_text(view, waiting.replica);
         moves.insert(waiting.replica, Move { replica, action, from: text(from), to: text(to), why });
         if head.is_some() {

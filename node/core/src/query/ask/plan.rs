@@ -16,15 +16,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::turns::{Rolling, one_by_one, replaced};
-use super::{
-    Headroom, Move, Seeking, headroom, name, outvoted, placed, refusals, replica_text, scene, untaken, waiting,
-};
+use super::{Headroom, Move, Seeking, headroom, outvoted, placed, refusals, scene, untaken, waiting};
 use crate::nodes::drain::at_a_time;
 use crate::placement::ordered_off;
 use crate::placement::preempt::Preemption;
 use crate::query::ports;
 use crate::requests::validate;
 use crate::rollout::paused;
+use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View, is_lone};
 
 /// What a deploy would do.
@@ -159,7 +158,7 @@ fn sort_out<'a>(
                 }
                 None => {
                     after.set_allocation(node, id, None);
-                    let (replica, from) = (replica_text(view, &replica), name(view, node));
+                    let (replica, from) = (replica_text(view, &replica), node_name(view, node));
                     held.changes.push(Move { replica, action: "stop", from, to: String::new(), why: Vec::new() });
                 }
             }

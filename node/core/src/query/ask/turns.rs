@@ -10,9 +10,10 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 
-use super::{Move, Seeking, index_of, name, replica_text};
+use super::{Move, Seeking, index_of};
 use crate::placement::preempt::{Preemption, Tenant};
 use crate::placement::{Candidate, Ground, Waiting};
+use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
 
 /// What runs on until it is ready where it goes, one service after the other.
@@ -49,7 +50,7 @@ pub(super) fn replaced<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>>(
     };
     let index = index_of(nodes, node).filter(has_for)?;
     preemption.give(index, &asking, ground);
-    let (replica, at) = (replica_text(view, waiting.replica), name(view, node));
+    let (replica, at) = (replica_text(view, waiting.replica), node_name(view, node));
     Some(Move { replica, action: "replace", from: at.clone(), to: at, why: Vec::new() })
 }
 
@@ -141,7 +142,7 @@ impl<'a> Rolling<'a> {
             let first = open.first().and_then(|replica| moves.get(*replica));
             let why = first.map(|first| first.why.clone()).unwrap_or_default();
             for Seeking { waiting, from, .. } in behind {
-                let at = from.map(|node| name(view, node)).unwrap_or_default();
+                let at = from.map(|node| node_name(view, node)).unwrap_or_default();
                 let replica = replica_text(view, waiting.replica);
                 let stays = Move { replica, action: "stay", from: at.clone(), to: at, why: why.clone() };
                 moves.entry(waiting.replica).or_insert(stays);

@@ -24,6 +24,7 @@ use crate::dns_names;
 use crate::nodes::drain::at_a_time;
 use crate::placement::preempt::Preemption;
 use crate::placement::{Terms, Waiting};
+use crate::text::{node_name, replica_text};
 use crate::view::View;
 
 /// Nodes that can be supposed to come at once.
@@ -105,14 +106,14 @@ pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Sup
     let stay = moves.iter().filter(|change| change.action == "stay");
     let stay: BTreeSet<&str> = stay.map(|change| change.replica.as_str()).collect();
     for (node, id, alloc) in leaving {
-        if stay.contains(super::replica_text(view, &alloc.replica).as_str()) {
+        if stay.contains(replica_text(view, &alloc.replica).as_str()) {
             after.set_allocation(node, id, Some(alloc));
         }
     }
     let unplaceable = moves.iter().filter(|change| change.lacks_place()).count();
     let names_change = names_change(view, &after, &moves);
     Ok(Supposed {
-        gone: gone.iter().chain(&drained).map(|node| super::name(view, *node)).collect(),
+        gone: gone.iter().chain(&drained).map(|node| node_name(view, *node)).collect(),
         moves: moves.len() - unplaceable,
         unplaceable,
         names_empty,
@@ -154,10 +155,10 @@ fn moved(
     moves.extend(placed.into_values());
     for (relief, to) in shares(after, &candidates, &mut ground, came.into_iter()) {
         moves.push(Move {
-            replica: super::replica_text(view, &relief.replica),
+            replica: replica_text(view, &relief.replica),
             action: "move",
-            from: super::name(after, relief.from),
-            to: super::name(after, to),
+            from: node_name(after, relief.from),
+            to: node_name(after, to),
             why: Vec::from(["its share of what runs".to_string()]),
         });
     }

@@ -1,0 +1,96 @@
+//! How nodes, replicas, records and amounts are written for people.
+//!
+//! Every message and every row takes its names from here, so that one thing has one name. This module reads the view and
+//! imports nothing else of this crate.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use dunlin_gossip::id::{NodeId, hex};
+use dunlin_gossip::model::{NodeName, ReplicaKey, Slot, TokenId};
+use dunlin_gossip::wire::{Kind, RecordId};
+
+use crate::view::View;
+
+/// The name that a node publishes. None before its header has arrived and after its removal.
+#[must_use]
+pub fn published_name(view: &View, node: NodeId) -> Option<&NodeName> {
+    Some(&view.nodes().get(&node)?.header.as_ref()?.name)
+}
+
+/// A node's name, or its id if the name is not known.
+#[must_use]
+pub fn node_name(view: &View, node: NodeId) -> String {
+    published_name(view, node).map_or_else(|| node.to_string(), ToString::to_string)
+}
+
+/// Names a replica: `stack/service.slot`. The slot of a global service is the name of its node.
+#[must_use]
+pub fn replica_text(view: &View, replica: &ReplicaKey) -> String {
+    match replica.slot {
+        Slot::Node(node) => format!("{}.{}", replica.service, node_name(view, node)),
+        Slot::Number(_) | Slot::Run(..) => replica.to_string(),
+    }
+}
+
+/// Names a replicated record: `service shop/web`, `token 1f2e`.
+#[must_use]
+pub fn register_text(id: &RecordId) -> String {
+    match id.kind {
+        Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => {
+            let word = if matches!(id.kind, Kind::STACK | Kind::WAVE) { "stack" } else { "service" };
+            format!("{word} {}", String::from_utf8_lossy(&id.key))
+        }
+        Kind::ROLLOUT => format!("rollout of {}", String::from_utf8_lossy(&id.key)),
+        Kind::REVISION => format!("kept revision {}", String::from_utf8_lossy(&id.key)),
+        Kind::FAILURE => format!("failure {}", String::from_utf8_lossy(&id.key)),
+        Kind::VOTERS => "the list of voters".to_string(),
+        Kind::FINISH => format!("end of {}", String::from_utf8_lossy(&id.key)),
+        Kind::TOKEN => format!("token {}", hex(&id.key)),
+        Kind::NODE_ORDERS => format!("orders of node {}", hex(&id.key)),
+        Kind::VOLUME => format!("home of volume {}", String::from_utf8_lossy(&id.key)),
+        _ => format!("{id:?}"),
+    }
+}
+
+/// A join token's id, in hexadecimal.
+#[must_use]
+pub fn token_text(id: TokenId) -> String {
+    format!("{:016x}", id.0)
+}
+
+/// Writes thousandths of a cpu as cpus: `0.25`.
+#[must_use]
+pub fn cpus(milli: u64) -> String {
+    let text = format!("{}.{:03}", milli / 1_000, milli % 1_000);
+    text.trim_end_matches('0').trim_end_matches('.').to_string()
+}
+
+/// Writes a size in the largest unit that it fills, with at most one decimal: `1.5 GiB`.
+#[must_use]
+pub fn bytes(amount: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let fitting = units.into_iter().find(|(shift, _)| amount >= 1 << shift);
+    let Some((shift, unit)) = fitting else { return format!("{amount} B") };
+    let tenths = (amount >> (shift - 10)) * 10 / 1_024;
+    if tenths.is_multiple_of(10) {
+        format!("{} {unit}", tenths / 10)
+    } else {
+        format!("{}.{} {unit}", tenths / 10, tenths % 10)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpus_have_no_trailing_zeros() {
+        assert_eq!([cpus(64_000), cpus(250), cpus(0)], ["64", "0.25", "0"]);
+    }
+
+    #[test]
+    fn sizes_use_the_largest_unit_that_they_fill() {
+        assert_eq!([bytes(1 << 30), bytes(3 << 29), bytes(64 << 20), bytes(7)], ["1 GiB", "1.5 GiB", "64 MiB", "7 B"]);
+    }
+}
