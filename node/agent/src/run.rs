@@ -12,11 +12,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::contract::{DriverEvent, Event, EventKind, Input, Output, Outputs, Reply, Request, RequestId};
+use dunlin_core::contract::{
+    DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
+};
 use dunlin_core::images::{self, Pinning};
 use dunlin_core::poison::AtHand;
 use dunlin_core::{Node, query};
-use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Asker;
 use dunlin_net::{Handed, Net, NetEvent};
@@ -193,19 +195,9 @@ impl Agent {
         agent
     }
 
-    /// An event of the shell's own.
-    pub(crate) fn tell(&mut self, level: NoticeLevel, kind: EventKind, text: String) {
-        let event = Event {
-            at: clock::wall(),
-            level,
-            kind,
-            node: Some(self.me),
-            service: None,
-            replica: None,
-            member: None,
-            text,
-        };
-        self.log(&event);
+    /// Logs an event about this node that arose in the agent and not in the core.
+    pub(crate) fn tell(&mut self, reason: impl Into<EventReason>) {
+        self.log(&Event { at: clock::wall(), ..Event::about_node(self.me, reason) });
     }
 
     pub(crate) fn log(&mut self, event: &Event) {
@@ -298,7 +290,7 @@ impl Agent {
                 return;
             }
             NetEvent::Rejected { from, why } => {
-                self.tell(NoticeLevel::Warn, EventKind::Trust, format!("turned away {from}: {why}"));
+                self.tell(TrustEvent::PeerRejected { from, error: why });
                 return;
             }
         };

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::Node;
-use dunlin_core::contract::{DriverEvent, EventKind, NodeConfig, Outputs};
+use dunlin_core::contract::{DriverEvent, NodeConfig, NodeEvent, Outputs};
 use dunlin_core::poison::AtHand;
 use dunlin_dns::DnsError;
-use dunlin_gossip::contract::{Boot, NoticeLevel};
+use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{Behind, NodeHeader, NodeName, RosterEntry, Tail};
@@ -410,11 +410,10 @@ fn drivers_config(settings: &Settings, membership: &Membership, resolvers: Arc<R
 /// What an operator should know of how this agent came to be.
 fn first_words(agent: &mut Agent, stuck: Option<String>, skipped: Vec<String>) {
     if let Some(why) = stuck {
-        agent.tell(NoticeLevel::Error, EventKind::Node, why);
+        agent.tell(NodeEvent::WasStuck { report: why });
     }
-    for what in skipped {
-        let text = format!("an unreadable entry of the state file was left out: {what}");
-        agent.tell(NoticeLevel::Warn, EventKind::Node, text);
+    for entry in skipped {
+        agent.tell(NodeEvent::EntrySkipped { entry });
     }
 }
 

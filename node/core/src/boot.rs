@@ -4,12 +4,11 @@
 //! peers hold all of it, the old claims stand, so nothing is ever unclaimed because an agent restarted.
 
 use alloc::collections::BTreeMap;
-use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{Base as GossipBase, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{Base as GossipBase, MemberState};
 use dunlin_gossip::engine::{Gossip, GossipConfig};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase, Refusal, ReplicaKey, Slot, UpdateOrder};
@@ -19,7 +18,7 @@ use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
 use crate::allocation::{Claimed, Own};
-use crate::contract::{Adopted, DriverCommand, EventKind, NodeConfig, Output, Outputs};
+use crate::contract::{Adopted, ClaimEvent, DriverCommand, NodeConfig, NodeEvent, Output, Outputs};
 use crate::dns_names::Names;
 use crate::engine::Node;
 use crate::view::View;
@@ -210,8 +209,7 @@ impl Node {
         self.wait_for_the_replaced();
         for id in found.into_keys().filter(|_| !planted(Bug::StrayLeftRunning)) {
             // Found and not claimed: the claim was never on disk, or was withdrawn. Its end is answered by `Forget`.
-            let text = alloc::format!("allocation {id} was found running without a claim and is stopped");
-            self.log.node(NoticeLevel::Warn, EventKind::Node, self.me, text);
+            self.log.node(self.me, NodeEvent::StrayStopped { allocation: id });
             self.stop_stray(id, now, out);
         }
         for refusal in core::mem::take(&mut self.start.refused) {
@@ -340,8 +338,8 @@ impl Node {
         }
         self.resume_relief(&mut own, now);
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
-        let text = if runs { "found running and adopted" } else { "claimed before this start" };
-        self.log.replica(NoticeLevel::Info, EventKind::Claim, self.me, &own.record.replica, text.to_string());
+        let event = if runs { ClaimEvent::Adopted } else { ClaimEvent::Restored };
+        self.log.replica(self.me, &own.record.replica, event);
         self.names.place(&own.record.replica, self.me);
         let is_said = self
             .has_said(&RecordId::allocation(self.me, id), |said| said.allocation().is_some_and(|a| **a == own.record));

@@ -9,8 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::{
-    Boot, GossipEvent, GossipInput, GossipOutput, GossipOutputs, MemberReason, MemberState, NoticeLevel, PeerChange,
-    PersistSeq,
+    Boot, GossipEvent, GossipInput, GossipOutput, GossipOutputs, MemberReason, MemberState, PeerChange, PersistSeq,
 };
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
@@ -26,7 +25,7 @@ use crate::claims::holddown;
 use crate::claims::isolation::Isolation;
 use crate::claims::rebalance::Share;
 use crate::claims::schedule::Schedule;
-use crate::contract::{DriverEvent, EventKind, Input, NodeConfig, Output, Outputs};
+use crate::contract::{AllocationEvent, DesiredEvent, DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
 use crate::counts::Counts;
 use crate::dns_names::{self, Names};
 use crate::event_log::Log;
@@ -212,7 +211,7 @@ impl Node {
         match input {
             Input::Gossip(input) => {
                 if let GossipInput::PersistFailed(why) = &input {
-                    self.fail(&alloc::format!("this node's disk failed: {why}"), out);
+                    self.fail(NodeEvent::DiskFailed { error: why.clone() }, out);
                 }
                 self.gossip.handle(now, wall, input, &mut self.gouts);
                 busy = false;
@@ -321,13 +320,13 @@ impl Node {
                 self.majority.look(now);
                 out.push(Output::Gossip(GossipOutput::Event(GossipEvent::Peer(change))));
             }
-            GossipEvent::Notice(notice) => self.log.node(notice.level, EventKind::Node, self.me, notice.text),
+            GossipEvent::Notice(notice) => self.log.node(self.me, NodeEvent::GossipNotice { notice }),
             GossipEvent::DiskIsOld { newest } => {
-                self.fail("what this node holds is out of date; it starts anew", out);
+                self.fail(NodeEvent::StateOutdated, out);
                 out.push(Output::Gossip(GossipOutput::Event(GossipEvent::DiskIsOld { newest })));
             }
             GossipEvent::Fatal(text) => {
-                self.fail(&text, out);
+                self.fail(NodeEvent::Fatal { error: text.clone() }, out);
                 out.push(Output::Gossip(GossipOutput::Event(GossipEvent::Fatal(text))));
             }
         }
@@ -391,18 +390,16 @@ impl Node {
         self.crons.look(service);
         let runs: Vec<Slot> = self.view.open_runs(service).collect();
         runs.into_iter().for_each(|slot| self.schedule.mark(ReplicaKey { service: service.clone(), slot }));
-        let text = match (before, &after) {
-            (None, Some(force)) => alloc::format!("wanted, at revision {}", force.revision),
-            (Some(_), None) => "no longer wanted".to_string(),
+        let event = match (&before, &after) {
+            (None, Some(force)) => DesiredEvent::ServiceAdded { revision: force.revision },
+            (Some(_), None) => DesiredEvent::ServiceRemoved,
             (Some(old), Some(new)) if old.revision != new.revision => {
-                alloc::format!("wanted at revision {} instead of {}", new.revision, old.revision)
+                DesiredEvent::ServiceUpdated { from: old.revision, to: new.revision }
             }
-            (_, Some(_)) => {
-                alloc::format!("wanted {} times instead of {}", count(after.as_ref()), count(before.as_ref()))
-            }
+            (Some(old), Some(new)) => DesiredEvent::ServiceScaled { from: count(Some(old)), to: count(Some(new)) },
             (None, None) => return,
         };
-        self.log.service(service, text);
+        self.log.service(service, event);
         self.names.service(service);
         self.schedule.sweep(now);
     }
@@ -423,10 +420,9 @@ impl Node {
         self.mark_leaving(&replica.service, now);
         self.release_followers(Some(&replica.service));
         self.schedule.mark(replica);
-        let word = after.map_or("gone", |a| a.phase.as_str());
         if before.map(|b| b.phase) != after.map(|a| a.phase) {
-            let text = word.to_string();
-            self.log.replica(NoticeLevel::Info, EventKind::Allocation, node, &alloc.replica, text);
+            let event = after.map_or(AllocationEvent::Gone, |a| AllocationEvent::PhaseChanged { phase: a.phase });
+            self.log.replica(node, &alloc.replica, event);
         }
     }
 
@@ -480,14 +476,14 @@ impl Node {
     }
 
     /// Accepts and claims nothing more, and says so to everybody who waits.
-    pub(crate) fn fail(&mut self, text: &str, out: &mut Outputs) {
+    pub(crate) fn fail(&mut self, cause: NodeEvent, out: &mut Outputs) {
         if self.failed {
             return;
         }
         self.failed = true;
-        for (id, reply) in self.acks.give_up(text) {
+        for (id, reply) in self.acks.give_up(&cause.to_string()) {
             out.push(Output::Reply(id, reply));
         }
-        self.log.node(NoticeLevel::Error, EventKind::Node, self.me, text.to_string());
+        self.log.node(self.me, cause);
     }
 }

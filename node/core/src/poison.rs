@@ -14,11 +14,10 @@ use alloc::sync::Arc;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::RecordId;
 
-use crate::contract::EventKind;
+use crate::contract::NodeEvent;
 use crate::engine::Node;
 use crate::text::register_text;
 
@@ -78,21 +77,18 @@ impl Skip {
 impl Node {
     /// A record's meaning is not understood here.
     pub(crate) fn unreadable(&mut self, id: &RecordId) {
-        let text = alloc::format!(
-            "record {id:?} cannot be read by this version ({}); it is kept and passed on, its meaning is skipped here",
-            self.config.header.version
+        self.log.node(
+            self.me,
+            NodeEvent::RecordUnreadable { record: id.clone(), version: self.config.header.version.clone() },
         );
-        self.log.node(NoticeLevel::Warn, EventKind::Node, self.me, text);
     }
 
     /// A record is left out.
     pub(crate) fn left_out(&mut self, id: &RecordId) {
-        let text = alloc::format!(
-            "{} made this agent ({}) panic; its meaning is left out here, the record is kept and passed on",
-            register_text(id),
-            self.config.header.version
+        self.log.node(
+            self.me,
+            NodeEvent::RecordPoisoned { record: register_text(id), version: self.config.header.version.clone() },
         );
-        self.log.node(NoticeLevel::Error, EventKind::Node, self.me, text);
     }
 }
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dunlin_core::contract::{Event as CoreEvent, EventKind, Output};
+use dunlin_core::contract::{Event as CoreEvent, EventReason, Output};
 use dunlin_gossip::contract::MemberReason;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
@@ -301,21 +301,21 @@ impl Trails {
         if let Some(replica) = event.replica.as_ref().filter(|replica| self.replicas.contains_key(*replica)) {
             if is_own {
                 self.is_on(at, replica, by);
-                return self.tell_of(replica, news(format!("{replica} {}", event.text), Vec::new()));
+                return self.tell_of(replica, news(format!("{replica} {}", event.reason), Vec::new()));
             }
             let on = about.map_or_else(String::new, |on| format!(" on {}", self.names.of(on)));
             let told = self.told(by);
-            return self.tell_of(replica, news(format!("{replica}{on}: {}", event.text), told));
+            return self.tell_of(replica, news(format!("{replica}{on}: {}", event.reason), told));
         }
         if let Some(service) = event.service.as_ref().filter(|_| event.replica.is_none()) {
             let of_service = self.replicas.keys().filter(|replica| replica.service == *service).cloned();
             for replica in of_service.collect::<Vec<_>>() {
                 let told = self.told(by);
-                self.tell_of(&replica, news(format!("{service} {}", event.text), told));
+                self.tell_of(&replica, news(format!("{service} {}", event.reason), told));
             }
         }
         let Some(host) = about.filter(|host| at >= self.since && self.hosts.contains_key(host)) else { return };
-        let messages = match event.member.map(|(_, reason)| reason) {
+        let messages = match event.member().map(|change| change.reason) {
             Some(MemberReason::Silence | MemberReason::Refusal) => self.asked(at, by, host),
             Some(
                 MemberReason::Joined
@@ -325,11 +325,11 @@ impl Trails {
                 | MemberReason::Forgotten
                 | MemberReason::Removed,
             ) => self.told(by),
-            None if is_own && event.kind == EventKind::Node => Vec::new(),
+            None if is_own && matches!(event.reason, EventReason::Node(_)) => Vec::new(),
             None => return,
         };
         let whom = if is_own { String::new() } else { format!("{} ", self.names.of(host)) };
-        let news = news(format!("{whom}{}", event.text), messages);
+        let news = news(format!("{whom}{}", event.reason), messages);
         self.hosts.entry(host).or_default().tell(news);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_core::contract::{Event as CoreEvent, EventKind};
+use dunlin_core::contract::{Event as CoreEvent, EventReason};
 use dunlin_gossip::contract::FrameClass;
 
 use crate::trace::failover::Failovers;
@@ -113,12 +113,15 @@ impl Chronicle {
 
     /// A core says something; `about` is the host of the member that it names.
     pub(crate) fn event(&mut self, at: Nanos, by: HostNo, about: Option<HostNo>, event: &CoreEvent) {
-        match (event.kind, event.member, about) {
-            (EventKind::Member, Some((state, _)), Some(about)) => self.failovers.doubts.member(at, by, about, state),
-            (EventKind::Claim | EventKind::Allocation | EventKind::Refusal | EventKind::Node, ..) => {
+        match (&event.reason, about) {
+            (EventReason::Member(change), Some(about)) => self.failovers.doubts.member(at, by, about, change.state),
+            (
+                EventReason::Claim(_) | EventReason::Allocation(_) | EventReason::Refusal(_) | EventReason::Node(_),
+                _,
+            ) => {
                 self.failovers.event(at, by, about, event);
             }
-            (EventKind::Member | EventKind::Desired | EventKind::Trust, ..) => {}
+            (EventReason::Member(_) | EventReason::Desired(_) | EventReason::Trust(_), _) => {}
         }
     }
 

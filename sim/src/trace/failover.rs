@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dunlin_core::contract::{Event as CoreEvent, EventKind};
+use dunlin_core::contract::{ClaimEvent, Event as CoreEvent, EventReason, NodeEvent};
 use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 
@@ -22,15 +22,9 @@ const MAX_NOTES: usize = 12;
 const MAX_STRIKES: usize = 8;
 /// For so long it is not counted again how many nodes answer.
 const COUNTED: Nanos = SECOND / 10;
-/// Who loses most of the flock at once takes nothing over for so long, and says so with these words (`isolation.rs` of the core).
-const HOLD: Nanos = 30 * SECOND;
-const HOLDS: &str = "nothing is taken over";
+
 /// Ordinary failovers are over before anybody asks why they wait.
 const PATIENCE: Nanos = 2 * SECOND;
-/// What an agent says of a claim that it finds on its disk, and of which nothing runs (`boot.rs` of the core).
-const RETURNS: &str = "claimed before this start";
-/// Before the reason of a wait.
-const WAITS: &str = "waits: ";
 
 /// How a host was lost with what it runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,6 +78,8 @@ pub(crate) struct Failover {
     pub(crate) named_by_all: Option<Nanos>,
     /// What held it up, in the words of those who did.
     pub(crate) notes: Vec<Note>,
+    /// True if the last note says why the replica waits. A newer reason replaces that note.
+    is_last_note_a_wait: bool,
     answered: Nodes,
 }
 
@@ -122,6 +118,7 @@ impl Failover {
             named: None,
             named_by_all: None,
             notes: Vec::new(),
+            is_last_note_a_wait: false,
             answered: Nodes::default(),
         }
     }
@@ -147,21 +144,32 @@ impl Failover {
         is_new
     }
 
+    fn has_note(&self, host: HostNo, text: &str) -> bool {
+        self.notes.iter().any(|note| note.host == host && note.text == text)
+    }
+
     fn tell(&mut self, at: Nanos, host: HostNo, text: String) {
-        if self.notes.iter().any(|note| note.host == host && note.text == text) {
-            return;
-        }
-        // Of the reasons why it waits the last one counts.
-        if text.starts_with(WAITS)
-            && let Some(last) = self.notes.last_mut().filter(|last| last.text.starts_with(WAITS))
-        {
-            (last.host, last.text) = (host, text);
+        if self.has_note(host, &text) {
             return;
         }
         if self.notes.len() == MAX_NOTES {
             self.notes.remove(0);
         }
         self.notes.push(Note { at, host, text });
+        self.is_last_note_a_wait = false;
+    }
+
+    /// Notes why the replica waits. Of several reasons in a row, only the last is kept.
+    fn tell_wait(&mut self, at: Nanos, host: HostNo, why: &str) {
+        let text = format!("waits: {why}");
+        if self.has_note(host, &text) {
+            return;
+        }
+        match self.notes.last_mut().filter(|_| self.is_last_note_a_wait) {
+            Some(last) => (last.host, last.text) = (host, text),
+            None => self.tell(at, host, text),
+        }
+        self.is_last_note_a_wait = true;
     }
 }
 
@@ -178,8 +186,8 @@ pub(crate) struct Failovers {
     /// How many nodes answered when that was counted last.
     answering: Option<(Nanos, usize)>,
     pub(crate) doubts: Doubts,
-    /// Of each host, when it last said that it takes nothing over.
-    holds: BTreeMap<HostNo, Note>,
+    /// For each host, the end of its last pause of takeovers and the note that announced it.
+    holds: BTreeMap<HostNo, (Nanos, Note)>,
     /// The last cuts and stalls that each host was struck by.
     struck: BTreeMap<HostNo, VecDeque<(Nanos, Loss)>>,
     /// Of what came back from behind a cut or a stall, the last moment at which it was lost so.
@@ -196,24 +204,24 @@ impl Failovers {
     /// A core says something of itself, or of a replica.
     pub(crate) fn event(&mut self, at: Nanos, by: HostNo, about: Option<HostNo>, event: &CoreEvent) {
         let Some(replica) = &event.replica else {
-            if event.kind == EventKind::Node && event.text.contains(HOLDS) {
-                self.holds.insert(by, Note { at, host: by, text: event.text.clone() });
+            if let EventReason::Node(NodeEvent::Isolated { hold }) = event.reason {
+                self.holds
+                    .insert(by, (at + hold.as_secs() * SECOND, Note { at, host: by, text: event.reason.to_string() }));
             }
             return;
         };
-        if event.kind == EventKind::Claim && event.text.starts_with("claimed,") {
-            return self.claimed(at, by, replica);
+        match event.reason {
+            EventReason::Claim(ClaimEvent::Claimed { .. }) => return self.claimed(at, by, replica),
+            EventReason::Claim(ClaimEvent::Restored) => self.returned(at, by, replica),
+            // Of an allocation's events, only its owner's warnings explain a delay.
+            EventReason::Allocation(_) if event.reason.level() == NoticeLevel::Info || about != Some(by) => return,
+            _ => {}
         }
-        if event.kind == EventKind::Claim && event.text == RETURNS {
-            self.returned(at, by, replica);
-        }
-        // That an allocation goes through its phases is no news, nor is what others hear of it.
-        let is_news = event.kind != EventKind::Allocation || (event.level > NoticeLevel::Info && about == Some(by));
-        let Some(failover) = self.under_way(replica, by).filter(|_| is_news) else { return };
-        if event.kind == EventKind::Refusal || event.text.starts_with("given up") {
+        let Some(failover) = self.under_way(replica, by) else { return };
+        if matches!(event.reason, EventReason::Refusal(_) | EventReason::Claim(ClaimEvent::GivenUp { .. })) {
             failover.failed = Some(at);
         }
-        failover.tell(at, by, event.text.clone());
+        failover.tell(at, by, event.reason.to_string());
     }
 
     /// A cut or a stall begins for these hosts.
@@ -296,7 +304,7 @@ impl Failovers {
         // Who had it last and was lost as well had to be missed first.
         let missed = last.and_then(|last| self.doubts.of(by, last).down());
         let failed = failed.map(|failed| missed.map_or(failed, |missed| missed.max(failed)));
-        let hold = self.holds.get(&by).filter(|hold| hold.at + HOLD > known.unwrap_or(lost)).cloned();
+        let hold = self.holds.get(&by).filter(|(end, _)| *end > known.unwrap_or(lost)).map(|(_, note)| note.clone());
         let Some(failover) = self.under_way(replica, by) else { return };
         if let Some(hold) = hold {
             failover.tell(hold.at, by, hold.text);
@@ -386,7 +394,7 @@ impl Failovers {
             let Some(failover) = self.all.get_mut(*index) else { continue };
             last = last.max(failover.lost);
             if let Some(why) = why.get(&replica.to_string()) {
-                failover.tell(at, by, format!("{WAITS}{why}"));
+                failover.tell_wait(at, by, why);
             }
         }
         self.ask_at = at + at.saturating_sub(last).max(PATIENCE);
@@ -398,7 +406,7 @@ impl Failovers {
             let Some(failover) = self.all.get_mut(index).filter(|failover| failover.way().claimed.is_none()) else {
                 continue;
             };
-            let holds = self.holds.values().filter(|hold| hold.at + HOLD > failover.lost);
+            let holds = self.holds.values().filter(|(end, _)| *end > failover.lost).map(|(_, note)| note);
             if let Some(first) = holds.min_by_key(|hold| hold.at).cloned() {
                 failover.tell(first.at, first.host, first.text);
             }
@@ -413,9 +421,11 @@ impl Failovers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dunlin_core::contract::RefusalEvent;
     use dunlin_gossip::contract::MemberState;
-    use dunlin_gossip::model::ServiceName;
-    use dunlin_gossip::time::Wall;
+    use dunlin_gossip::id::NodeId;
+    use dunlin_gossip::model::{Epoch, RefusalReason, ServiceName};
+    use dunlin_gossip::time::Duration;
 
     fn replica() -> ReplicaKey {
         let service =
@@ -423,10 +433,12 @@ mod tests {
         ReplicaKey { service, slot: Slot::Number(1) }
     }
 
-    fn said(kind: EventKind, text: &str) -> CoreEvent {
-        let replica = (kind != EventKind::Node).then(replica);
-        let (at, level, text) = (Wall(0), NoticeLevel::Warn, text.to_owned());
-        CoreEvent { at, level, kind, node: None, service: None, replica, member: None, text }
+    fn said(reason: impl Into<EventReason>) -> CoreEvent {
+        CoreEvent::about_replica(NodeId([1; 16]), &replica(), reason)
+    }
+
+    fn claimed(epoch: u64) -> CoreEvent {
+        said(ClaimEvent::Claimed { epoch: Epoch(epoch) })
     }
 
     #[test]
@@ -436,7 +448,7 @@ mod tests {
         failovers.lost(10, &replica, 7, Loss::Death);
         failovers.doubts.member(20, 2, 7, MemberState::Suspect);
         failovers.doubts.member(30, 2, 7, MemberState::Down);
-        failovers.event(40, 2, None, &said(EventKind::Claim, "claimed, epoch 5"));
+        failovers.event(40, 2, None, &claimed(5));
         failovers.started(50, &replica, 2);
         failovers.ready(60, &replica, 2, []);
         for (at, by) in [(70, 2), (75, 1), (80, 3)] {
@@ -452,10 +464,12 @@ mod tests {
     fn a_claim_that_came_to_nothing_has_its_time_and_its_reason() {
         let (mut failovers, replica) = (Failovers::default(), replica());
         failovers.lost(10, &replica, 7, Loss::Death);
-        failovers.event(20, 1, None, &said(EventKind::Claim, "claimed, epoch 5"));
+        failovers.event(20, 1, None, &claimed(5));
         failovers.started(30, &replica, 1);
-        failovers.event(40, 1, None, &said(EventKind::Refusal, "refused for 1 s: it never became ready"));
-        failovers.event(50, 2, None, &said(EventKind::Claim, "claimed, epoch 6"));
+        let refused =
+            RefusalEvent::Refused { reason: RefusalReason::NeverReady, holder: None, backoff: Duration::from_secs(1) };
+        failovers.event(40, 1, None, &said(refused));
+        failovers.event(50, 2, None, &claimed(6));
         failovers.ready(60, &replica, 2, []);
         let of = &failovers.all[0];
         assert_eq!((of.to, of.way().failed, of.way().claimed, of.way().started), (Some(2), Some(40), Some(50), None));
@@ -466,12 +480,13 @@ mod tests {
     #[test]
     fn who_held_back_is_told_with_what_it_said_and_others_are_not() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        let (hold, second) = (said(EventKind::Node, "nothing is taken over for 30 s"), SECOND);
+        let isolated = NodeEvent::Isolated { hold: Duration::from_secs(30) };
+        let (hold, second) = (CoreEvent::about_node(NodeId([1; 16]), isolated), SECOND);
         failovers.event(second, 1, None, &hold);
         failovers.event(2 * second, 2, None, &hold);
         // Lost while the hold lasts.
         failovers.lost(5 * second, &replica, 7, Loss::Death);
-        failovers.event(32 * second, 2, None, &said(EventKind::Claim, "claimed, epoch 5"));
+        failovers.event(32 * second, 2, None, &claimed(5));
         let hosts = |failovers: &Failovers| failovers.all[0].notes.iter().map(|note| note.host).collect::<Vec<_>>();
         assert_eq!(hosts(&failovers), [2]);
         failovers.close(|_| true);
@@ -482,10 +497,10 @@ mod tests {
     fn who_had_it_and_died_as_well_had_to_be_missed_first() {
         let (mut failovers, replica) = (Failovers::default(), replica());
         failovers.lost(10, &replica, 7, Loss::Death);
-        failovers.event(20, 1, None, &said(EventKind::Claim, "claimed, epoch 5"));
+        failovers.event(20, 1, None, &claimed(5));
         failovers.host_died(30, 1);
         failovers.doubts.member(45, 2, 1, MemberState::Down);
-        failovers.event(50, 2, None, &said(EventKind::Claim, "claimed, epoch 6"));
+        failovers.event(50, 2, None, &claimed(6));
         let of = &failovers.all[0];
         assert_eq!((of.way().failed, of.way().claimed), (Some(45), Some(50)));
         assert_eq!(of.notes.iter().map(|note| (note.at, note.host)).collect::<Vec<_>>(), [(30, 1)]);
@@ -497,9 +512,9 @@ mod tests {
     #[test]
     fn what_waits_for_a_host_starts_once_that_is_back() {
         let (mut failovers, replica) = (Failovers::default(), replica());
-        let back = said(EventKind::Claim, RETURNS);
+        let back = said(ClaimEvent::Restored);
         failovers.lost(10, &replica, 7, Loss::Death);
-        failovers.event(20, 1, None, &said(EventKind::Claim, "claimed, epoch 5"));
+        failovers.event(20, 1, None, &claimed(5));
         failovers.started(25, &replica, 1);
         failovers.host_died(30, 1);
         let way = |failovers: &Failovers| failovers.all[0].way();

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_core::Node;
-use dunlin_core::contract::{Event as CoreEvent, EventKind};
+use dunlin_core::contract::{Event as CoreEvent, EventReason};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, ServiceKey, Slot};
@@ -239,7 +239,7 @@ impl World {
         let Self { chronicle, by_id, truth, net, hosts, now, .. } = self;
         let Some(chronicle) = chronicle else { return };
         let about = event.node.and_then(|node| by_id.get(&node).copied());
-        if let Some(replica) = event.replica.as_ref().filter(|_| event.kind == EventKind::Claim) {
+        if let Some(replica) = event.replica.as_ref().filter(|_| matches!(event.reason, EventReason::Claim(_))) {
             // Who claims what runs on a host that it cannot reach, and holds down, takes it over. Who has not missed that host yet
             // claims it for a new revision.
             let is_away = |host: HostNo| net.is_parted(host, by) || hosts[host as usize].paused_until > *now;

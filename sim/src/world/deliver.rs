@@ -1,6 +1,6 @@
 //! The simulated shell around a core: every output is done here, every answer comes back as an event.
 
-use dunlin_core::contract::{DriverCommand, Event as CoreEvent, EventKind, Input, Output, Trial};
+use dunlin_core::contract::{DriverCommand, Event as CoreEvent, Input, Output, Trial};
 use dunlin_gossip::contract::{Frame, GossipEvent, GossipInput, GossipOutput, LinkId, MemberState, REMOVED};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::SEAL_OVERHEAD;
@@ -454,7 +454,7 @@ impl World {
     /// A core says that it has changed its mind about a member: right, or wrong?
     fn core_event(&mut self, no: HostNo, event: &CoreEvent) {
         self.record_event(no, event);
-        let (EventKind::Member, Some(about)) = (event.kind, event.node) else { return };
+        let (Some(_), Some(about)) = (event.member(), event.node) else { return };
         let Some(about) = self.by_id.get(&about).copied() else { return };
         let host = &self.hosts[no as usize];
         let Some(node) = host.node.as_ref() else { return };

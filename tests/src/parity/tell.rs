@@ -74,7 +74,7 @@ impl Story<'_> {
                 _ => {}
             }
         }
-        let held_down = self.seen.iter().filter(|seen| seen.kind == "member" && seen.text.starts_with("down"));
+        let held_down = self.seen.iter().filter(|seen| seen.kind == "member" && seen.state == "down");
         let wrongly = held_down.filter(|seen| seen.at_ms >= self.start_ms && self.is_blameless(seen));
         told.false_positives = wrongly.count() as u64;
         told
@@ -93,7 +93,7 @@ impl Story<'_> {
         let is_it = move |seen: &&Seen| {
             seen.kind == "member"
                 && Some(&seen.node) == self.names.get(host)
-                && seen.text.starts_with("down")
+                && seen.state == "down"
                 && (from..to).contains(&seen.at_ms)
         };
         let mut first = BTreeMap::new();
@@ -103,14 +103,14 @@ impl Story<'_> {
 
     /// Where each replica ran last, as of a moment.
     fn places(&self, at_ms: u64) -> BTreeMap<&str, usize> {
-        let running = self.own().filter(|seen| seen.text == "running" && seen.at_ms <= at_ms);
+        let running = self.own().filter(|seen| seen.state == "running" && seen.at_ms <= at_ms);
         running.map(|seen| (seen.replica.as_str(), seen.by)).collect()
     }
 
     fn failovers(&self, host: usize, died: u64) -> Vec<u64> {
         let lost = self.places(died).into_iter().filter(|(_, at)| *at == host).map(|(replica, _)| replica);
         let again = |replica: &str| {
-            let ready = |seen: &&Seen| seen.replica == replica && seen.text == "healthy" && seen.at_ms > died;
+            let ready = |seen: &&Seen| seen.replica == replica && seen.state == "healthy" && seen.at_ms > died;
             self.own().filter(|seen| seen.by != host).find(ready).map(|seen| seen.at_ms - died)
         };
         lost.filter_map(again).collect()
@@ -121,7 +121,7 @@ impl Story<'_> {
         let taken = |seen: &&Seen| seen.by == at && seen.kind == "desired" && (from..to).contains(&seen.at_ms);
         let from = self.seen.iter().find(taken)?.at_ms;
         let mut missing: BTreeSet<&str> = self.replicas.iter().map(String::as_str).collect();
-        for seen in self.own().filter(|seen| seen.text == "healthy" && (from..to).contains(&seen.at_ms)) {
+        for seen in self.own().filter(|seen| seen.state == "healthy" && (from..to).contains(&seen.at_ms)) {
             if missing.remove(seen.replica.as_str()) && missing.is_empty() {
                 return Some(seen.at_ms - from);
             }
@@ -137,7 +137,7 @@ impl Story<'_> {
         for seen in self.own() {
             let key = (seen.by, seen.replica.as_str());
             let late = seen.at_ms >= fault;
-            match seen.text.as_str() {
+            match seen.state.as_str() {
                 "starting" => _ = starting.insert(key, seen.at_ms),
                 "running" => {
                     let moved = places.insert(seen.replica.as_str(), seen.by).is_some_and(|before| before != seen.by);
@@ -186,29 +186,29 @@ impl Story<'_> {
 mod tests {
     use super::*;
 
-    fn seen(by: usize, at_ms: u64, kind: &str, node: &str, replica: &str, text: &str) -> Seen {
+    fn seen(by: usize, at_ms: u64, kind: &str, node: &str, replica: &str, state: &str) -> Seen {
         let (kind, node) = (kind.to_owned(), node.to_owned());
-        Seen { by, at_ms, kind, node, replica: replica.to_owned(), text: text.to_owned() }
+        Seen { by, at_ms, kind, node, replica: replica.to_owned(), state: state.to_owned() }
     }
 
     #[test]
     fn a_death_is_told_by_those_who_saw_it_and_by_who_took_over() {
-        let own = |by: usize, at, text| seen(by, at, "allocation", ["n1", "n2", "n3"][by], "shop/web.1", text);
-        let member = |by, at, node, text| seen(by, at, "member", node, "", text);
+        let own = |by: usize, at, state| seen(by, at, "allocation", ["n1", "n2", "n3"][by], "shop/web.1", state);
+        let member = |by, at, node, state| seen(by, at, "member", node, "", state);
         let all = [
-            seen(0, 1_010, "desired", "", "", "wanted, at revision 1"),
+            seen(0, 1_010, "desired", "", "", ""),
             own(2, 1_100, "starting"),
             own(2, 1_120, "running"),
             seen(0, 1_130, "allocation", "n3", "shop/web.1", "healthy"),
             own(2, 1_150, "healthy"),
-            member(1, 1_500, "n1", "down (does not answer)"),
-            member(0, 3_500, "n3", "suspect (does not answer)"),
-            member(0, 4_000, "n3", "down (does not answer)"),
-            member(1, 4_100, "n3", "down (heard from others)"),
+            member(1, 1_500, "n1", "down"),
+            member(0, 3_500, "n3", "suspect"),
+            member(0, 4_000, "n3", "down"),
+            member(1, 4_100, "n3", "down"),
             own(1, 4_300, "starting"),
             own(1, 4_310, "running"),
             own(1, 4_320, "healthy"),
-            member(0, 5_000, "n3", "alive (joined)"),
+            member(0, 5_000, "n3", "alive"),
         ];
         let done = [
             Done { at_ms: 1_000, deed: Deed::Deploy { at: vec![0], same: false } },
@@ -227,7 +227,7 @@ mod tests {
     fn those_across_a_cut_are_not_held_down_wrongly() {
         let done = [Done { at_ms: 10, deed: Deed::Partition(vec![1]) }, Done { at_ms: 20, deed: Deed::Heal }];
         let names = ["n1", "n2"].map(str::to_owned);
-        let down = |at| seen(0, at, "member", "n2", "", "down (does not answer)");
+        let down = |at| seen(0, at, "member", "n2", "", "down");
         let replicas = BTreeSet::new();
         let count = |all: &[Seen]| {
             Story { seen: all, done: &done, names: &names, replicas: &replicas, start_ms: 0 }.told().false_positives

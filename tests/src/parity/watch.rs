@@ -40,15 +40,16 @@ pub struct Seen {
     pub node: String,
     /// The replica that it is about.
     pub replica: String,
-    /// What happened.
-    pub text: String,
+    /// The new state of the member or the new phase of the allocation; empty for other events.
+    pub state: String,
 }
 
 impl Seen {
     fn read(by: usize, row: &Value) -> Self {
         let text = |key: &str| row[key].as_str().unwrap_or_default().to_owned();
+        let state = text(if row["kind"] == "member" { "state" } else { "phase" });
         let at_ms = row["at"].as_u64().unwrap_or(0);
-        Self { by, at_ms, kind: text("kind"), node: text("node"), replica: text("replica"), text: text("text") }
+        Self { by, at_ms, kind: text("kind"), node: text("node"), replica: text("replica"), state }
     }
 }
 
@@ -88,7 +89,7 @@ impl Events {
             if let Some(row) = line.strip_prefix("data:").and_then(|data| serde_json::from_str(data).ok()) {
                 self.list().push(Seen::read(n, &row));
             } else if line.starts_with(':') && line.ends_with("events missed") {
-                self.list().push(Seen::read(n, &serde_json::json!({"kind": "missed", "text": line})));
+                self.list().push(Seen::read(n, &serde_json::json!({"kind": "missed"})));
             }
         }
     }

@@ -1,7 +1,6 @@
 //! Who runs a command in which replica (`dunlin exec`): an event of the node that was asked, and of that which runs it.
 
-use dunlin_core::contract::{Event, EventKind, Problem, ProblemKind};
-use dunlin_gossip::contract::NoticeLevel;
+use dunlin_core::contract::{AllocationEvent, Event, Problem, ProblemKind};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker};
 
@@ -44,17 +43,8 @@ impl Agent {
             let text = format!("there is no allocation {alloc} any more; dunlin ps");
             Problem { kind: ProblemKind::NotFound, text }
         })?;
-        let text = format!("{} at {} runs {program:?} in it", by.as_str(), read::name(&self.node, *at));
-        self.log(&Event {
-            at: clock::wall(),
-            level: NoticeLevel::Info,
-            kind: EventKind::Allocation,
-            node: Some(node),
-            service: Some(replica.service.clone()),
-            replica: Some(replica),
-            member: None,
-            text,
-        });
+        let exec = AllocationEvent::Exec { by: by.clone(), via: read::name(&self.node, *at), program: program.clone() };
+        self.log(&Event { at: clock::wall(), ..Event::about_replica(node, &replica, exec) });
         Ok(node)
     }
 }

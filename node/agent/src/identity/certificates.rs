@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{EventKind, Input, Problem, ProblemKind};
-use dunlin_gossip::contract::{GossipInput, NoticeLevel};
+use dunlin_core::contract::{Input, Problem, ProblemKind, TrustEvent};
+use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{CertificateInfo, NodeHeader};
 use dunlin_gossip::renewal::{self, Own, Step};
@@ -181,34 +181,34 @@ impl Agent {
         for _ in 0..4 {
             let Some(step) = self.custody.step(&self.node) else { return };
             let before = self.net.credentials();
-            let (to, text) = match step {
+            let (to, event) = match step {
                 Step::Fetch(peer) => return self.custody.ask(peer),
                 Step::Renew => {
                     let until = time(&self.node).plus(self.custody.lifetime);
-                    (before.renewed_until(&self.custody.keys, until), "the certificate was renewed")
+                    (before.renewed_until(&self.custody.keys, until), TrustEvent::CertificateRenewed)
                 }
-                Step::Show => (Ok(before.showing()), "a certificate by the new authority is shown from now on"),
-                Step::Retire => (Ok(before.retired()), "the old authority is trusted no more"),
+                Step::Show => (Ok(before.showing()), TrustEvent::CertificateSwitched),
+                Step::Retire => (Ok(before.retired()), TrustEvent::AuthorityRetired),
             };
             match to.map_err(CustodyError::from).and_then(|to| self.custody.change(to)) {
-                Ok(()) => self.credentials_changed(NoticeLevel::Info, text.to_owned()),
+                Ok(()) => self.credentials_changed(event),
                 Err(why) => return self.custody_failed(&why),
             }
         }
     }
 
     fn custody_failed(&mut self, why: &CustodyError) {
-        let text = format!("the certificate could not be changed: {why}");
-        if self.custody.told.as_ref() != Some(&text) {
-            self.tell(NoticeLevel::Error, EventKind::Trust, text.clone());
-            self.custody.told = Some(text);
+        let error = why.to_string();
+        if self.custody.told.as_ref() != Some(&error) {
+            self.tell(TrustEvent::CertificateFailed { error: error.clone() });
+            self.custody.told = Some(error);
         }
     }
 
     /// Tells everybody, in the header, what is held and shown.
-    fn credentials_changed(&mut self, level: NoticeLevel, text: String) {
+    fn credentials_changed(&mut self, event: TrustEvent) {
         self.custody.told = None;
-        self.tell(level, EventKind::Trust, text);
+        self.tell(event);
         // Without the labels that operators gave it: those are not its own, and can be taken back.
         let own = self.node.view().nodes().get(&self.me).and_then(|known| known.stated());
         let Some(own) = own.cloned() else { return };
@@ -235,8 +235,7 @@ impl Agent {
         match self.custody.take(handed) {
             Ok(true) => {
                 let by = crate::api::read::name(&self.node, handed.by);
-                let text = format!("the authority in force was taken over from {by}");
-                self.credentials_changed(NoticeLevel::Warn, text);
+                self.credentials_changed(TrustEvent::AuthorityReceived { from: by });
                 self.look_after_certificates();
             }
             Ok(false) => {}
@@ -249,8 +248,7 @@ impl Agent {
         let from = fingerprint(&self.net.credentials());
         let unavailable = |why: CustodyError| Problem { kind: ProblemKind::Unavailable, text: why.to_string() };
         let rotated = self.custody.rotate().map_err(unavailable)?;
-        let text = "a new authority was made; the old one is trusted until all nodes have moved".to_owned();
-        self.credentials_changed(NoticeLevel::Warn, text);
+        self.credentials_changed(TrustEvent::AuthorityCreated);
         self.look_after_certificates();
         let tokens = self.node.view().tokens().keys().copied().collect();
         Ok(Rotated { from, to: fingerprint(&rotated), tokens })

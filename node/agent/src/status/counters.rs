@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_core::contract::Event;
+use dunlin_core::contract::{Event, MemberEvent};
 use dunlin_gossip::contract::{FrameClass, LinkId, MemberState};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Instant, Wall};
@@ -130,7 +130,7 @@ impl Watch {
 
     /// The core tells something; of interest is what became of members.
     pub(crate) fn told(&mut self, event: &Event) {
-        let (Some(node), Some((state, _))) = (event.node, event.member) else { return };
+        let (Some(node), Some(MemberEvent { state, .. })) = (event.node, event.member()) else { return };
         let seen = self.peers.entry(node).or_default();
         let was = seen.changed.replace((event.at, state)).map(|(_, was)| was);
         seen.suspicions += u64::from(state == MemberState::Suspect);
@@ -160,8 +160,7 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use dunlin_core::contract::EventKind;
-    use dunlin_gossip::contract::{MemberReason, NoticeLevel};
+    use dunlin_gossip::contract::MemberReason;
 
     use super::*;
 
@@ -171,13 +170,7 @@ mod tests {
         let node = NodeId([7; 16]);
         let told = |state| Event {
             at: Wall(9),
-            level: NoticeLevel::Info,
-            kind: EventKind::Member,
-            node: Some(node),
-            service: None,
-            replica: None,
-            member: Some((state, MemberReason::Gossip)),
-            text: String::new(),
+            ..Event::about_node(node, MemberEvent { state, reason: MemberReason::Gossip })
         };
         use MemberState::{Alive, Down, Suspect};
         [Alive, Suspect, Alive, Suspect, Down, Alive].into_iter().for_each(|state| watch.told(&told(state)));

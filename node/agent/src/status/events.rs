@@ -46,7 +46,7 @@ impl EventLog {
         let row = EventRow::new(event, node);
         let about = row.replica.as_deref().or(row.service.as_deref()).unwrap_or_default();
         let (kind, node, text) = (row.kind.as_str(), row.node.as_deref().unwrap_or_default(), row.text.as_str());
-        match event.level {
+        match event.reason.level() {
             NoticeLevel::Info => tracing::info!(target: "dunlin::event", kind, node, about, "{text}"),
             NoticeLevel::Warn => tracing::warn!(target: "dunlin::event", kind, node, about, "{text}"),
             NoticeLevel::Error => tracing::error!(target: "dunlin::event", kind, node, about, "{text}"),
@@ -69,8 +69,7 @@ impl EventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dunlin_core::contract::EventKind;
-    use dunlin_gossip::time::Wall;
+    use dunlin_core::contract::NodeEvent;
 
     #[test]
     fn who_was_removed_keeps_its_name() {
@@ -85,10 +84,7 @@ mod tests {
         let mut log = EventLog::new();
         let (_, mut follower) = log.follow();
         for n in 0..KEPT + 5 {
-            let text = format!("number {n}");
-            let (level, kind) = (NoticeLevel::Info, EventKind::Node);
-            let event =
-                Event { at: Wall(1), level, kind, node: None, service: None, replica: None, member: None, text };
+            let event = Event::about_node(NodeId([7; 16]), NodeEvent::EntrySkipped { entry: format!("number {n}") });
             log.push(&event, None);
         }
         let (kept, _) = log.follow();

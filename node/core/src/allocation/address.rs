@@ -4,18 +4,16 @@
 //! at an address that the node has left, or on all addresses of a host that has since got a public one. Such a restart
 //! is no failure: neither the restart policy nor a rollout hears of it.
 
-use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec, Tail};
 use dunlin_gossip::time::Instant;
 
 use super::Own;
 use super::state::Cue;
-use crate::contract::{AddressReport, EventKind, Outputs};
+use crate::contract::{AddressReport, AllocationEvent, Outputs};
 use crate::engine::Node;
 
 /// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
@@ -107,24 +105,22 @@ impl Node {
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(spec) = own.spec() else { return };
         let is_well = own.record.phase == Phase::Healthy || (spec.health.is_none() && own.uptime.due().is_none());
-        let (state, detail) = match own.find_stale(id, spec, report) {
-            Some(Stale::Moved) => (AddressState::Restarting, format!("restarts to listen at {address}")),
-            Some(Stale::TooOpen) => {
-                (AddressState::Restarting, "restarts to stop listening on all addresses".to_string())
-            }
-            None if report.is_missing => (AddressState::Missing, format!("its host has lost the address {address}")),
-            None => (AddressState::Usable, String::new()),
+        let (state, event) = match own.find_stale(id, spec, report) {
+            Some(Stale::Moved) => (AddressState::Restarting, Some(AllocationEvent::AddressChanged { address })),
+            Some(Stale::TooOpen) => (AddressState::Restarting, Some(AllocationEvent::WildcardClosed)),
+            None if report.is_missing => (AddressState::Missing, Some(AllocationEvent::AddressLost { address })),
+            None => (AddressState::Usable, None),
         };
         if core::mem::replace(&mut own.address, state) == state {
             return;
         }
         own.record.ready = state == AddressState::Usable && is_well;
-        own.record.detail.clone_from(&detail);
+        own.record.detail = event.as_ref().map(ToString::to_string).unwrap_or_default();
         if state == AddressState::Restarting {
             (own.killing, own.resends) = (true, 0);
         }
-        if state != AddressState::Usable {
-            self.log.replica(NoticeLevel::Warn, EventKind::Allocation, self.me, &own.record.replica, detail);
+        if let Some(event) = event {
+            self.log.replica(self.me, &own.record.replica, event);
         }
         self.touched(id, now, true);
         if state == AddressState::Restarting {

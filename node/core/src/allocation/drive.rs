@@ -8,7 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{AllocId, NodeHeader, Phase, RefusalReason, RestartCondition};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::RecordId;
@@ -18,7 +18,8 @@ use super::restart::Verdict;
 use super::state::{Cue, Next, next};
 use super::{AddressState, Claimed, Health, LAZY, Own};
 use crate::contract::{
-    DriverCommand, DriverEvent, EventKind, Exit, Output, Outputs, ProbeOutcome, StartFailure, StartSpec,
+    AllocationEvent, ClaimEvent, DriverCommand, DriverEvent, Exit, Output, Outputs, ProbeOutcome, StartFailure,
+    StartSpec,
 };
 use crate::engine::Node;
 use crate::view::{held, offered};
@@ -146,10 +147,10 @@ impl Node {
         // Who has it next is to know that it was ready once.
         let never_ready = !own.record.ready_once && !own.was_ready;
         own.run_over(own.describe_end(exit));
-        let text = own.record.detail.clone();
+        let detail = own.record.detail.clone();
         let replica = own.record.replica.clone();
         if verdict != Verdict::Final(true) && !is_restarted {
-            self.hold_against_rollout(id, &text, now, wall);
+            self.hold_against_rollout(id, &detail, now, wall);
         }
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         match verdict {
@@ -173,8 +174,9 @@ impl Node {
                 self.over(id, now, out);
             }
         }
-        let level = if exit.is_success() { NoticeLevel::Info } else { NoticeLevel::Warn };
-        self.log.replica(level, EventKind::Allocation, self.me, &replica, text);
+        let event =
+            if exit.is_success() { AllocationEvent::Exited { detail } } else { AllocationEvent::Crashed { detail } };
+        self.log.replica(self.me, &replica, event);
         self.mark_users_of(&replica.service);
         self.try_start(id, now, out);
     }
@@ -354,7 +356,7 @@ impl Node {
                 self.end_after(id, linger, now, out);
             }
         }
-        self.log.replica(NoticeLevel::Info, EventKind::Claim, self.me, &replica, alloc::format!("given up: {why}"));
+        self.log.replica(self.me, &replica, ClaimEvent::GivenUp { detail: why.into() });
     }
 
     /// Nothing of an allocation is left: its record goes, and what waited for its room may start.

@@ -2,14 +2,13 @@
 //!
 //! A replica that moves does not come back, so an upgrade of the engine would otherwise empty the node.
 
-use alloc::format;
+use alloc::string::ToString;
 
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::state::Cue;
-use crate::contract::EventKind;
+use crate::contract::AllocationEvent;
 use crate::engine::Node;
 
 /// How long a replica waits for its engine. A guess: an engine needs 10 s to stop stubborn containers, and some
@@ -29,9 +28,9 @@ impl Node {
         }
         (own.start_at, own.resend) = (now + RETRY, None);
         if is_first {
-            let text = format!("waits up to {} s for the container engine to come back", ENGINE_PATIENCE.as_secs());
-            own.record.detail.clone_from(&text);
-            self.log.replica(NoticeLevel::Warn, EventKind::Allocation, self.me, &own.record.replica, text);
+            let event = AllocationEvent::EngineLost { patience: ENGINE_PATIENCE };
+            own.record.detail = event.to_string();
+            self.log.replica(self.me, &own.record.replica, event);
         }
         self.touched(id, now, is_first);
         true

@@ -8,7 +8,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::model::{
     AllocId, Phase, PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, Tail,
 };
@@ -17,7 +16,7 @@ use dunlin_gossip::wire::{Kind, RecordId, codec};
 
 use super::{Claimed, LAZY, Own, earliest};
 use crate::claims::rules;
-use crate::contract::{EventKind, Outputs};
+use crate::contract::{AllocationEvent, Outputs, RefusalEvent};
 use crate::engine::Node;
 use crate::view::RefusalView;
 
@@ -36,8 +35,7 @@ impl Node {
         self.names.allocation(self.me, before.as_deref(), after);
         let phase = after.map(|a| a.phase);
         if let Some(phase) = phase.filter(|_| before.as_ref().map(|b| b.phase) != phase) {
-            let text = phase.as_str().to_string();
-            self.log.replica(NoticeLevel::Info, EventKind::Allocation, self.me, &replica, text);
+            self.log.replica(self.me, &replica, AllocationEvent::PhaseChanged { phase });
         }
         self.schedule.mark(replica.clone());
         self.mark_turns(&replica.service);
@@ -106,8 +104,8 @@ impl Node {
         let count = before.map(|r| r.count.saturating_add(u32::from(r.until <= wall))).max().unwrap_or(1);
         let rest = rules::refusal_backoff(count);
         let view = RefusalView { revision, reason: reason.clone(), holder: holder.clone(), until: now + rest };
-        let text = alloc::format!("refused for {} s: {view}", rest.as_secs());
-        self.log.replica(NoticeLevel::Warn, EventKind::Refusal, self.me, &replica, text);
+        let event = RefusalEvent::Refused { reason: reason.clone(), holder: holder.clone(), backoff: rest };
+        self.log.replica(self.me, &replica, event);
         self.view.set_refusal(self.me, &replica, Some(view));
         let until = wall.plus(rest);
         let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: Tail(holder) };

@@ -14,14 +14,13 @@
 use alloc::collections::BTreeSet;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Flaps, NodeHeader};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::contract::EventKind;
+use crate::contract::NodeEvent;
 use crate::engine::Node;
 use crate::placement::Candidate;
 
@@ -90,13 +89,7 @@ impl Node {
         let flaps = self.flaps_of(node);
         let hold = hold(flaps);
         if flaps != before && wall.distance(flaps.last) < hold {
-            let text = alloc::format!(
-                "was lost and is back (of late: {}); it gets no new work for {} s where others have room, \
-                 unless most nodes were lost too",
-                flaps.count,
-                hold.as_secs()
-            );
-            self.log.node(NoticeLevel::Warn, EventKind::Node, node, text);
+            self.log.node(node, NodeEvent::Flapping { count: flaps.count, hold });
         }
     }
 }

@@ -9,13 +9,12 @@
 //! Never: a judgement about another member; that is membership's.
 
 use alloc::collections::VecDeque;
-use alloc::string::ToString;
 
-use dunlin_gossip::contract::{MemberReason, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Duration, Instant};
 
-use crate::contract::EventKind;
+use crate::contract::NodeEvent;
 use crate::engine::Node;
 
 /// Losing more than half of the roster within this time looks like being cut off oneself.
@@ -93,8 +92,7 @@ impl Node {
             MemberState::Suspect | MemberState::Left => false,
         };
         if is_new {
-            let text = "most of the roster is lost at once; nothing is taken over for 30 s".to_string();
-            self.log.node(NoticeLevel::Warn, EventKind::Node, self.me, text);
+            self.log.node(self.me, NodeEvent::Isolated { hold: HOLD });
         }
     }
 

@@ -9,7 +9,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -20,7 +19,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use crate::allocation::{Claimed, Own, choose_ports, learn};
 use crate::claims::rules::{self, ClaimView};
-use crate::contract::{EventKind, Outputs};
+use crate::contract::{ClaimEvent, Outputs};
 use crate::engine::Node;
 use crate::jobs;
 use crate::placement::{self, Candidate, Ground, Misfit, Mix, Room, Scene, Waiting, device};
@@ -445,13 +444,7 @@ impl Node {
         if matches!(replica.slot, Slot::Run(..)) {
             self.crons.look(&replica.service);
         }
-        self.log.replica(
-            NoticeLevel::Info,
-            EventKind::Claim,
-            self.me,
-            replica,
-            alloc::format!("claimed, epoch {}", epoch.0),
-        );
+        self.log.replica(self.me, replica, ClaimEvent::Claimed { epoch });
         Some(id)
     }
 

@@ -2,7 +2,9 @@
 //!
 //! The agent and the simulator are shells around exactly these types.
 
+mod codes;
 mod driver;
+mod event;
 mod input;
 mod output;
 mod request;
@@ -11,8 +13,12 @@ pub use driver::{
     AddressReport, Adopted, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome,
     ProbeOutcome, StartFailure, StartSpec, Trial,
 };
+pub(crate) use event::outcome_text;
+pub use event::{
+    AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NodeEvent, RefusalEvent, TrustEvent,
+};
 pub use input::{Input, NodeConfig};
-pub use output::{Event, EventKind, Output, Outputs};
+pub use output::{Output, Outputs};
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId, RolloutOrder,
     UNNAMED_RUN, Written,

@@ -14,7 +14,6 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
     AllocId, Allocation, Asker, Finish, Job, Mode, Phase, Prefer, ReplicaKey, Service, ServiceKey, ServiceName, Slot,
@@ -26,7 +25,7 @@ use dunlin_gossip::wire::{RecordId, codec};
 use crate::allocation::state::Cue;
 use crate::allocation::{Own, Verdict, earliest};
 use crate::claims::takeover::Judgement;
-use crate::contract::{EventKind, Exit, Outputs};
+use crate::contract::{AllocationEvent, DesiredEvent, Exit, Outputs};
 use crate::engine::Node;
 use crate::requests::Batch;
 use crate::view::InForce;
@@ -126,10 +125,13 @@ impl Node {
             self.jobs.opening.entry(service.clone()).or_insert(now + pause);
         }
         let Some(finish) = self.view.finish(replica) else { return };
-        let (level, word) =
-            if finish.succeeded { (NoticeLevel::Info, "finished") } else { (NoticeLevel::Warn, "failed for good") };
-        let (node, text) = (finish.node, format!("{word}: {}", finish.detail));
-        self.log.replica(level, EventKind::Allocation, node, replica, text);
+        let detail = finish.detail.clone();
+        let event = if finish.succeeded {
+            AllocationEvent::Finished { detail }
+        } else {
+            AllocationEvent::FailedForGood { detail }
+        };
+        self.log.replica(finish.node, replica, event);
         if matches!(replica.slot, Slot::Run(..)) {
             self.schedule.sweep(now);
             return;
@@ -137,9 +139,9 @@ impl Node {
         let tally = self.view.tally(service);
         let all = force.service.mode.count().and_then(|count| usize::try_from(count).ok());
         if all == Some(tally.succeeded) {
-            self.log.service(service, format!("complete: {} of {} finished", tally.succeeded, tally.succeeded));
+            self.log.service(service, DesiredEvent::JobComplete { slots: tally.succeeded });
         } else if tally.failed == 1 && !finish.succeeded && !force.service.mode.is_global() {
-            self.log.service(service, "failed: no further slot begins".to_string());
+            self.log.service(service, DesiredEvent::JobFailed);
         }
         // What waits may have no turn any more.
         self.schedule.sweep(now);

@@ -5,7 +5,6 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Ballot, Epoch, Phase, Prefer, ReplicaKey, VoterList};
@@ -16,7 +15,7 @@ use super::terms::{ANEW, LEASE, PATIENCE, START_LEAST, STOP_AHEAD, TOGETHER};
 use super::word::{Key, Why, Word};
 use crate::allocation::Own;
 use crate::claims::rules;
-use crate::contract::{DriverCommand, EventKind, Output, Outputs};
+use crate::contract::{ClaimEvent, DriverCommand, Output, Outputs};
 use crate::engine::Node;
 use crate::text::node_name;
 use crate::view::View;
@@ -112,7 +111,7 @@ impl Node {
         }
         let until = lease.until().unwrap_or(now);
         if !was_held {
-            self.log.replica(NoticeLevel::Info, EventKind::Claim, self.me, &replica, "lease granted".to_string());
+            self.log.replica(self.me, &replica, ClaimEvent::LeaseGranted);
             self.schedule.again(&replica, Some(now));
         }
         for id in self.own_of(&replica) {

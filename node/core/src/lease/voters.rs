@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{MemberState, NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Accepted, Asker, Ballot, Promised, VoterList};
@@ -18,7 +18,7 @@ use super::list::{Fitness, next_change};
 use super::terms::{ANEW, DOWN_LONG, LET_GO, RENEW, TURN, ms};
 use super::word::{Why, Word};
 use super::{Accepting, Promising, newest};
-use crate::contract::EventKind;
+use crate::contract::NodeEvent;
 use crate::engine::Node;
 
 impl Node {
@@ -42,9 +42,7 @@ impl Node {
             self.majority.accepting = None;
             self.owned.staged.insert(RecordId::accepted(self.me), None);
         }
-        let (count, version) = (list.voters.len(), list.version);
-        let text = alloc::format!("the number of voters is {count} since version {version} of their list");
-        self.log.node(NoticeLevel::Info, EventKind::Node, self.me, text);
+        self.log.node(self.me, NodeEvent::VotersChanged { count: list.voters.len(), version: list.version });
         // Everything merged so far is on disk once a request after it is.
         let seq = self.gossip.publish(now, wall, Vec::new(), &mut self.gouts);
         self.majority.barrier = Some((list.version, seq));
@@ -166,7 +164,7 @@ impl Node {
     pub(super) fn write_list(&mut self, list: &VoterList, now: Instant, wall: Wall) {
         let batch = Vec::from([(RecordId::voters(), Some(codec::encode(list)))]);
         if let Err(error) = self.gossip.write(now, wall, &Asker::default(), batch, &mut self.gouts) {
-            self.log.node(NoticeLevel::Warn, EventKind::Node, self.me, alloc::format!("the voters stay: {error}"));
+            self.log.node(self.me, NodeEvent::VotersUnchanged { error });
         }
     }
 

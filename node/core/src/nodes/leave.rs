@@ -7,13 +7,13 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
-use dunlin_gossip::contract::{GossipEvent, GossipOutput, MemberReason, MemberState, NoticeLevel};
+use dunlin_gossip::contract::{GossipEvent, GossipOutput, MemberReason, MemberState};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Removal, RemovalKind, RosterEntry};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{EventKind, Output, Outputs, ProblemKind, Reply, RequestId};
+use crate::contract::{Output, Outputs, ProblemKind, Reply, RequestId, TrustEvent};
 use crate::engine::Node;
 use crate::requests::ack::{Acks, WriteWait};
 use crate::requests::{Keep, problem};
@@ -125,12 +125,9 @@ impl Node {
             return;
         }
         let by = self.removal_of(node).and_then(|removal| self.admission_of(removal.by));
-        let by = by.map_or_else(String::new, |by| alloc::format!(", as {} says", by.name));
-        let text = alloc::format!(
-            "this node was removed from the cluster{by}: it stops what it runs and ends. It cannot come back under its keys; \
-             to use this host again, join it with a new token and an empty --data-dir"
-        );
-        self.log.node(NoticeLevel::Error, EventKind::Trust, self.me, text.clone());
+        let event = TrustEvent::SelfRemoved { by: by.map(|by| by.name.to_string()) };
+        let text = event.to_string();
+        self.log.node(self.me, event);
         self.leaving = Some(Leaving { why: Why::Removed(text), deadline: now + self.longest_linger() + LEAVE });
         self.mark_all_own();
     }

@@ -11,14 +11,14 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::limits::MAX_BATCH;
 use dunlin_gossip::model::{Drain, NodeOrders, ReplicaKey, RosterEntry, Slot, Taint, TaintEffect};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Grasp, Kind, RecordId, codec};
 
-use crate::contract::{EventKind, OrderEdit, Outputs, ProblemKind, Reply};
+use crate::contract::{DesiredEvent, OrderEdit, Outputs, ProblemKind, Reply};
 use crate::engine::Node;
 use crate::requests::{Batch, problem};
 use crate::view::merged_orders;
@@ -89,17 +89,7 @@ impl Node {
 
     /// Something else is ordered of a node.
     pub(crate) fn on_orders(&mut self, node: NodeId, now: Instant, out: &mut Outputs) {
-        let orders = self.view.orders_of(node);
-        let mut words = Vec::new();
-        words.extend(orders.drain.map(|drain| match drain.deadline {
-            Some(deadline) => format!("drained, for {} s at most", deadline.as_secs()),
-            None => "drained".to_string(),
-        }));
-        words.extend(orders.cordoned.then(|| "cordoned".to_string()));
-        words.extend(orders.labels.iter().map(|(label, value)| format!("labelled {label}={value}")));
-        words.extend(orders.taints.iter().map(|taint| format!("tainted {taint}")));
-        let text = if words.is_empty() { "under no orders any more".to_string() } else { words.join(", ") };
-        self.log.node(NoticeLevel::Info, EventKind::Desired, node, text);
+        self.log.node(node, DesiredEvent::OrdersChanged { orders: self.view.orders_of(node).clone() });
         self.names.node(node);
         self.mark_node(node, now, out);
         self.release_followers(None);

@@ -10,13 +10,13 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::{MemberState, NoticeLevel, PersistSeq};
+use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Asker, Removal, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
-use crate::contract::{EventKind, ProblemKind, Reply};
+use crate::contract::{ProblemKind, Reply, TrustEvent};
 use crate::engine::Node;
 use crate::requests::{Batch, listed, problem};
 use crate::text::token_text;
@@ -69,12 +69,12 @@ impl Node {
     pub(crate) fn on_token(&mut self, id: &RecordId, token: TokenId, now: Instant) {
         self.tokens.look_at = Some(now);
         let issuer = self.view.tokens().get(&token).map(|token| token.issuer);
-        let word = if issuer.is_some() { "created" } else { "removed" };
+        let event =
+            if issuer.is_some() { TrustEvent::TokenCreated { token } } else { TrustEvent::TokenRemoved { token } };
         let last = self.gossip.state().siblings(id).last().and_then(Record::author).map(|author| author.node);
         // Nobody wrote what is not held any more: the removal itself is forgotten, and was told when it came.
         let Some(node) = issuer.or(last) else { return };
-        let text = alloc::format!("token {:016x} {word}", token.0);
-        self.log.node(NoticeLevel::Info, EventKind::Trust, node, text);
+        self.log.node(node, event);
     }
 
     pub(crate) fn check_token(

@@ -8,9 +8,9 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Outcome, ReplicaKey, StackName};
 
 use super::rows::{WaveNodeRow, WaveRow};
+use crate::contract::outcome_text;
 use crate::engine::Node;
 use crate::rollout::dependency;
-use crate::rollout::wave;
 use crate::text::node_name;
 
 /// A stack's wave, if one is on.
@@ -24,13 +24,13 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
         let said = node.wave_outcome(stack, wave, *first);
         let is_there = view.nodes().get(first).and_then(|known| known.state);
         let (state, words_of) = match (said, is_there) {
-            (Some(Outcome::Restarted), _) => ("restarted", wave::word(Outcome::Restarted)),
-            (Some(Outcome::LeftOut), _) => ("left-out", wave::word(Outcome::LeftOut)),
-            (Some(Outcome::Refused), _) => ("refused", wave::word(Outcome::Refused)),
+            (Some(Outcome::Restarted), _) => ("restarted", outcome_text(Outcome::Restarted)),
+            (Some(Outcome::LeftOut), _) => ("left-out", outcome_text(Outcome::LeftOut)),
+            (Some(Outcome::Refused), _) => ("refused", outcome_text(Outcome::Refused)),
             (_, Some(MemberState::Suspect)) => ("suspect", "it does not answer right now"),
             (_, Some(MemberState::Down)) => ("down", "it is down"),
             (_, Some(MemberState::Left) | None) => ("left", "it is gone"),
-            (Some(Outcome::Well), Some(MemberState::Alive)) => ("well", wave::word(Outcome::Well)),
+            (Some(Outcome::Well), Some(MemberState::Alive)) => ("well", outcome_text(Outcome::Well)),
             (None, Some(MemberState::Alive)) => ("acting", "not well for long enough yet"),
         };
         stays |= matches!(state, "restarted" | "left-out" | "refused" | "left");

@@ -8,7 +8,6 @@
 //! two deploys, or against a rollback or a removal: those stay in `dunlin conflicts`.
 
 use alloc::collections::BTreeSet;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
@@ -19,7 +18,7 @@ use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
-use crate::contract::Request;
+use crate::contract::{DesiredEvent, Request};
 use crate::engine::Node;
 use crate::requests::Batch;
 use crate::requests::scale::specification;
@@ -183,7 +182,7 @@ impl Node {
         let Some(batch) = self.plan_merge(key, &siblings, self.stamp(wall)) else { return };
         // If the write is refused, the conflict stays listed.
         if self.gossip.tell(now, wall, batch, &mut self.gouts).is_ok() {
-            self.log.service(key, "merged a new version with a concurrent scaling or restart".to_string());
+            self.log.service(key, DesiredEvent::ServiceMerged);
         }
     }
 

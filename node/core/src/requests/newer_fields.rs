@@ -7,11 +7,11 @@
 use alloc::string::{String, ToString};
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::{Grasp, Kind, Record, RecordId};
 
-use crate::contract::{EventKind, ProblemKind, Reply};
+use crate::contract::{NodeEvent, ProblemKind, Reply};
 use crate::engine::Node;
 use crate::requests::{Batch, problem};
 use crate::text::register_text;
@@ -40,12 +40,8 @@ impl Node {
         if self.config.wire.grasp(record) != Grasp::Part {
             return;
         }
-        let text = alloc::format!(
-            "service {} has fields that this version ({}) does not know; they are kept and passed on, and have no effect here",
-            String::from_utf8_lossy(&id.key),
-            self.config.header.version
-        );
-        self.log.node(NoticeLevel::Warn, EventKind::Node, self.me, text);
+        let service = String::from_utf8_lossy(&id.key).into_owned();
+        self.log.node(self.me, NodeEvent::UnknownFields { service, version: self.config.header.version.clone() });
     }
 
     fn who_may(&self, id: &RecordId, record: &Record) -> String {

@@ -8,7 +8,6 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -18,7 +17,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use super::turns;
-use crate::contract::EventKind;
+use crate::contract::RefusalEvent;
 use crate::engine::Node;
 
 /// Only the agent that saw a replica become ready knows since when it has been. To any other it has passed once the
@@ -66,8 +65,7 @@ impl Node {
         let is_own = matches!(replica.slot, Slot::Node(_));
         let among = Tail(if is_own && knows_all { self.view.count_nodes() } else { 0 });
         let failure = Failure { attempt, replica, revision, node: self.me, reason: why.to_string(), at, among };
-        let text = alloc::format!("failed revision {revision}: {why}");
-        self.log.replica(NoticeLevel::Warn, EventKind::Refusal, self.me, &failure.replica, text);
+        self.log.replica(self.me, &failure.replica, RefusalEvent::RevisionFailed { revision, detail: why.into() });
         let batch = Vec::from([(register, Some(codec::encode(&failure)))]);
         // A node that may not write now says it at the replica's next end.
         let _refused = self.gossip.tell(now, wall, batch, &mut self.gouts);

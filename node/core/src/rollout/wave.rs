@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::{MemberState, NoticeLevel};
+use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -24,7 +24,7 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::earliest;
-use crate::contract::{EventKind, ProblemKind, Reply};
+use crate::contract::{DesiredEvent, ProblemKind, Reply};
 use crate::engine::Node;
 use crate::placement::{self, Candidate, Waiting};
 use crate::requests::{Batch, problem};
@@ -208,26 +208,17 @@ impl Node {
         mine.said = Some(outcome);
         let verdict = Verdict { deployed: mine.deployed, outcome };
         self.owned.staged.insert(RecordId::verdict(self.me, stack), Some(codec::encode(&verdict)));
-        let level = if outcome == Outcome::Well { NoticeLevel::Info } else { NoticeLevel::Warn };
-        let text = alloc::format!("first wave of stack {stack}: {} here", word(outcome));
-        self.log.node(level, EventKind::Desired, self.me, text);
+        self.log.node(self.me, DesiredEvent::WaveReported { stack: stack.clone(), outcome });
     }
 
     /// A stack's wave began, ended, or somebody said something of it.
     pub(crate) fn on_wave(&mut self, stack: &StackName, by: Option<NodeId>) {
         let Some(wave) = self.view.wave(stack) else { return };
         let Some(node) = by else {
-            let first = wave.nodes.len();
-            let text = alloc::format!(
-                "stack {stack}: {first} nodes act on a new deploy first; the others follow if all is well there"
-            );
-            return self.log.node(NoticeLevel::Info, EventKind::Desired, self.me, text);
+            return self.log.node(self.me, DesiredEvent::WaveStarted { stack: stack.clone(), nodes: wave.nodes.len() });
         };
         if let Some(outcome) = self.view.verdict(stack, wave, node).filter(|outcome| *outcome != Outcome::Well) {
-            let what = word(outcome);
-            let text =
-                alloc::format!("first wave of stack {stack}: {what} there; the others stay at the deploy before");
-            self.log.node(NoticeLevel::Warn, EventKind::Desired, node, text);
+            self.log.node(node, DesiredEvent::WaveFailed { stack: stack.clone(), outcome });
         }
     }
 
@@ -373,14 +364,14 @@ impl Node {
         batch.extend(self.unstaging(stack));
         let asker = state.value(&RecordId::wave(stack)).map(Record::asker).unwrap_or_default();
         let asker = Asker::new(asker);
-        let text = match self.gossip.write(now, wall, &asker, batch, &mut self.gouts) {
+        let event = match self.gossip.write(now, wall, &asker, batch, &mut self.gouts) {
             Ok((written, _)) => {
                 self.waves.note_end(stack, End { deployed: wave.deployed, written, again: now });
-                alloc::format!("stack {stack}: all is well on the first nodes; the others follow")
+                DesiredEvent::WavePassed { stack: stack.clone() }
             }
-            Err(error) => alloc::format!("stack {stack}: the others cannot follow yet: {error}"),
+            Err(error) => DesiredEvent::WaveDelayed { stack: stack.clone(), error },
         };
-        self.log.node(NoticeLevel::Info, EventKind::Desired, self.me, text);
+        self.log.node(self.me, event);
     }
 
     /// A deploy that was made later, on the other side of a cut, stays in force: over what it wrote of each service the
@@ -406,8 +397,7 @@ impl Node {
             if end.again > now {
                 self.waves.next = earliest(self.waves.next, Some(end.again));
             } else {
-                let text = alloc::format!("stack {stack}: a deploy made later than the first wave's stays in force");
-                self.log.node(NoticeLevel::Info, EventKind::Desired, self.me, text);
+                self.log.node(self.me, DesiredEvent::WaveSuperseded { stack: stack.clone() });
             }
             self.waves.ended.insert(stack, end);
         }
@@ -440,14 +430,4 @@ impl Node {
 fn names<'a>(stack: &'a StackName, wave: &'a Wave) -> impl Iterator<Item = RecordId> + 'a {
     let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
     wave.services.keys().map(move |service| RecordId::staged(&key(service)))
-}
-
-/// An outcome in words.
-pub(crate) const fn word(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::Well => "all is well",
-        Outcome::Restarted => "the agent was started again",
-        Outcome::LeftOut => "the agent panicked over it",
-        Outcome::Refused => "a replica could not be made to run",
-    }
 }

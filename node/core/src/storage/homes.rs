@@ -16,7 +16,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -27,7 +26,7 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::Own;
-use crate::contract::{Adopted, EventKind, Problem, ProblemKind, Reply};
+use crate::contract::{Adopted, DesiredEvent, Problem, ProblemKind, Reply};
 use crate::engine::Node;
 use crate::placement;
 use crate::requests::{Batch, listed};
@@ -226,11 +225,11 @@ impl Node {
     }
 
     fn tell_home(&mut self, volume: &VolumeName) {
-        let (node, text) = self.view.volumes().get(volume).map_or_else(
-            || (self.me, format!("volume {volume} has no home any more")),
-            |home| (home.node, format!("the data of volume {volume} is here")),
+        let (node, event) = self.view.volumes().get(volume).map_or_else(
+            || (self.me, DesiredEvent::VolumeUnbound { volume: volume.clone() }),
+            |home| (home.node, DesiredEvent::VolumeBound { volume: volume.clone() }),
         );
-        self.log.node(NoticeLevel::Info, EventKind::Desired, node, text);
+        self.log.node(node, event);
     }
 
     /// The node that has the data of a volume that no service mounts.

@@ -209,8 +209,8 @@ fn ask(flock: &mut Flock, n: usize, request: Request) {
 /// What each node has told of writes that lost, in order.
 fn told(flock: &Flock) -> Vec<Vec<String>> {
     let of = |host: &Host| {
-        let warnings = host.events.iter().filter(|event| event.level == NoticeLevel::Warn);
-        let texts = warnings.map(|event| event.text.clone()).filter(|text| text.starts_with("concurrent writes"));
+        let warnings = host.events.iter().filter(|event| event.reason.level() == NoticeLevel::Warn);
+        let texts = warnings.map(|event| event.reason.to_string()).filter(|text| text.starts_with("concurrent writes"));
         let mut texts: Vec<String> = texts.collect();
         texts.sort();
         texts
@@ -301,8 +301,8 @@ fn a_token_is_told_of_the_node_that_issued_or_removed_it() {
     // Until the removal itself is forgotten.
     flock.run(Duration::from_secs(3 * 3_600));
     let of_tokens = |host: &Host| -> Vec<(Option<NodeId>, String)> {
-        let events = host.events.iter().filter(|event| event.text.starts_with("token "));
-        events.map(|event| (event.node, event.text.clone())).collect()
+        let events = host.events.iter().filter(|event| event.reason.to_string().starts_with("token "));
+        events.map(|event| (event.node, event.reason.to_string())).collect()
     };
     let name = "token 0000000000000001";
     let expected = vec![(Some(id(1)), format!("{name} created")), (Some(id(2)), format!("{name} removed"))];

@@ -386,7 +386,12 @@ fn each_change_of_a_member_is_told_with_its_reason() {
     use dunlin_gossip::contract::{MemberReason, MemberState};
     let mut flock = Flock::new(2);
     let told = |f: &Flock| -> Vec<(MemberState, MemberReason)> {
-        f.hosts[0].events.iter().filter_map(|event| event.member).collect()
+        f.hosts[0]
+            .events
+            .iter()
+            .filter_map(|event| event.member())
+            .map(|change| (change.state, change.reason))
+            .collect()
     };
     flock.hosts[0].events.clear();
     flock.cut.insert((0, 1));
@@ -405,8 +410,8 @@ fn each_change_of_a_member_is_told_with_its_reason() {
     flock.hosts[0].events.clear();
     flock.request(1, Request::Leave);
     flock.until("it said goodbye", 10, |f| told(f).contains(&(MemberState::Left, MemberReason::Left)));
-    let words: Vec<&str> = flock.hosts[0].events.iter().map(|event| event.text.as_str()).collect();
-    assert!(words.contains(&"left (said goodbye)"), "{words:?}");
+    let words: Vec<String> = flock.hosts[0].events.iter().map(|event| event.reason.to_string()).collect();
+    assert!(words.iter().any(|word| word == "left (said goodbye)"), "{words:?}");
 }
 
 #[test]

@@ -85,7 +85,8 @@ fn an_image_that_does_not_exist_never_stops_what_runs_and_is_told() {
     let explained = ask::explain(node.view(), "web.1").expect("it runs");
     let refused = explained.nodes[0].refused.as_ref();
     assert!(refused.is_some_and(|why| why.contains("no such image")), "{explained:?}");
-    let tries = flock.hosts[0].events.iter().filter(|event| event.text.starts_with("refused for")).count();
+    let tries =
+        flock.hosts[0].events.iter().filter(|event| event.reason.to_string().starts_with("refused for")).count();
     assert!((5..=8).contains(&tries), "it is tried less and less often, not {tries} times in a quarter of an hour");
     flock.hosts[0].broken = false;
     flock.until("it is there after all", 700, |f| at(f, "web:slip") == 1 && f.is_up("web", 1));

@@ -182,7 +182,7 @@ fn what_one_at_most_may_run_has_its_lease_before_others_make_way() {
     flock.kill(flock.placed("db")[0].1);
     flock.until("one has made way", 60, |f| f.is_up("db", 1) && f.is_up("bulk", 2));
     let events = &flock.hosts[flock.placed("db")[0].1].events;
-    let at = |text: &str| events.iter().position(|event| event.text.contains(text)).expect("it is told");
+    let at = |text: &str| events.iter().position(|event| event.reason.to_string().contains(text)).expect("it is told");
     assert!(at("lease granted") < at("pre-empted by shop/db.1"), "{}", flock.describe());
 }
 

@@ -82,8 +82,8 @@ fn one_that_was_away_learns_it_when_it_returns() {
     remove(&mut flock, 1, 2);
     flock.run(Duration::from_secs(1));
     assert!(flock.ps(0).iter().all(|row| row.node != "n2"));
-    let told = flock.hosts[0].events.iter().filter(|event| event.member.is_some());
-    assert_eq!(told.map(|event| event.text.as_str()).collect::<Vec<_>>(), ["left (removed by an operator)"]);
+    let told = flock.hosts[0].events.iter().filter(|event| event.member().is_some());
+    assert_eq!(told.map(|event| event.reason.to_string()).collect::<Vec<_>>(), ["left (removed by an operator)"]);
     flock.boot(2);
     flock.until("it ended", 30, |f| f.hosts[2].last_words.is_some());
     assert!(flock.hosts[2].running.is_empty());

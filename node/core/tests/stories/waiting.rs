@@ -90,7 +90,7 @@ fn a_job_whose_constraint_is_corrected_is_claimed_once() {
     flock.until("it runs", 5, |f| f.placed("sum").len() == 1);
     flock.run(Duration::from_secs(5));
     let events = flock.hosts.iter().flat_map(|host| &host.events);
-    let claims = events.filter(|event| event.text.starts_with("claimed, ")).count();
+    let claims = events.filter(|event| event.reason.to_string().starts_with("claimed, ")).count();
     assert_eq!((claims, starts(&flock)), (1, 1), "{}", flock.describe());
 }
 

@@ -1,7 +1,7 @@
 //! An event as the API serves it.
 
-use dunlin_core::contract::{Event, EventKind};
-use dunlin_gossip::contract::{MemberReason, MemberState, NoticeLevel};
+use dunlin_core::contract::{AllocationEvent, Event, EventReason};
+use dunlin_gossip::contract::{MemberState, NoticeLevel};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,10 @@ pub struct EventRow {
     /// Of a member's change, what it is now: `alive`, `suspect`, `down` or `left`.
     #[schemars(with = "Option<String>")]
     pub state: Option<MemberState>,
-    /// And why: `joined`, `refuted`, `silence`, `refusal`, `gossip`, `left`, `removed` or `forgotten`.
-    #[schemars(with = "Option<String>")]
-    pub reason: Option<MemberReason>,
+    /// The new phase of an allocation, if `reason` is `phase-changed`.
+    pub phase: Option<String>,
+    /// The stable code of what happened, such as `claimed`. Older agents send one only for kind `member`.
+    pub reason: Option<String>,
     /// In words.
     pub text: String,
 }
@@ -34,30 +35,26 @@ impl EventRow {
     /// The row of an event about a node of this name.
     #[must_use]
     pub fn new(event: &Event, node: Option<String>) -> Self {
-        let level = match event.level {
+        let level = match event.reason.level() {
             NoticeLevel::Info => "info",
             NoticeLevel::Warn => "warn",
             NoticeLevel::Error => "error",
         };
-        let kind = match event.kind {
-            EventKind::Member => "member",
-            EventKind::Desired => "desired",
-            EventKind::Claim => "claim",
-            EventKind::Allocation => "allocation",
-            EventKind::Refusal => "refusal",
-            EventKind::Trust => "trust",
-            EventKind::Node => "node",
+        let phase = match event.reason {
+            EventReason::Allocation(AllocationEvent::PhaseChanged { phase }) => Some(phase.as_str().into()),
+            _ => None,
         };
         Self {
             at: event.at.0,
             level: level.into(),
-            kind: kind.into(),
+            kind: event.reason.kind().into(),
             node: node.or_else(|| event.node.map(|n| n.to_string())),
             service: event.service.as_ref().map(ToString::to_string),
             replica: event.replica.as_ref().map(ToString::to_string),
-            state: event.member.map(|(state, _)| state),
-            reason: event.member.map(|(_, reason)| reason),
-            text: event.text.clone(),
+            state: event.member().map(|change| change.state),
+            phase,
+            reason: Some(event.reason.code().into()),
+            text: event.reason.to_string(),
         }
     }
 }

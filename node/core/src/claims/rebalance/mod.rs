@@ -17,10 +17,8 @@ mod search;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
-use alloc::string::ToString;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::NoticeLevel;
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Generation, NodeId};
@@ -30,7 +28,7 @@ use dunlin_gossip::wire::{Record, RecordId};
 
 use crate::allocation::Own;
 use crate::claims::holddown;
-use crate::contract::{EventKind, Outputs};
+use crate::contract::{ClaimEvent, NodeEvent, Outputs};
 use crate::engine::Node;
 use crate::placement::Waiting;
 use crate::placement::level::FULL;
@@ -249,8 +247,7 @@ impl Node {
             self.share.look_at = Some(now + LATER);
             if !is_more {
                 self.end_share();
-                let text = "has its share of what runs, as far as it can move".to_string();
-                self.log.node(NoticeLevel::Info, EventKind::Node, self.me, text);
+                self.log.node(self.me, NodeEvent::RebalanceDone);
             }
         }
     }
@@ -387,7 +384,7 @@ impl Node {
             own.record.ready_once |= planted(Bug::RelievedAtOnce);
         }
         self.touched(id, now, true);
-        self.log.replica(NoticeLevel::Info, EventKind::Claim, self.me, &relief.replica, format!("taken {text}"));
+        self.log.replica(self.me, &relief.replica, ClaimEvent::Rebalanced { detail: text });
         let pause = Duration::from_secs(60) / self.config.rebalance.max(1);
         self.share.next = now + if planted(Bug::ShareInOneGo) { Duration::ZERO } else { pause };
     }

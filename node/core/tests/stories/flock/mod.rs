@@ -638,7 +638,7 @@ impl Flock {
                 out += &format!("  {} on {} {} ready={} {}\n", row.replica, row.node, row.phase, row.ready, row.detail);
             }
             for event in host.events.iter().rev().take(8).rev() {
-                out += &format!("  {} {:?} {:?} {}\n", event.at.0 - EPOCH_MS, event.node, event.replica, event.text);
+                out += &format!("  {} {:?} {:?} {}\n", event.at.0 - EPOCH_MS, event.node, event.replica, event.reason);
             }
         }
         out

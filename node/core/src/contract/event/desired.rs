@@ -1,0 +1,138 @@
+//! Events of kind `desired`: services, node orders, first waves and volumes.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use dunlin_gossip::contract::NoticeLevel;
+use dunlin_gossip::engine::WriteError;
+use dunlin_gossip::model::{NodeOrders, Outcome, RevisionId, StackName, VolumeName};
+
+use crate::contract::codes::coded_enum;
+
+coded_enum! {
+    /// A change of the desired state.
+    pub enum DesiredEvent {
+        /// A new service is in force.
+        "service-added" => ServiceAdded { revision: RevisionId },
+        /// The service was removed.
+        "service-removed" => ServiceRemoved,
+        /// Another revision of the service is in force.
+        "service-updated" => ServiceUpdated { from: RevisionId, to: RevisionId },
+        /// The service changed without a new revision, usually in its number of replicas.
+        "service-scaled" => ServiceScaled { from: u32, to: u32 },
+        /// The node merged a deploy with a concurrent scale or restart.
+        "service-merged" => ServiceMerged,
+        /// All slots of the job succeeded.
+        "job-complete" => JobComplete { slots: usize },
+        /// A slot of the job failed for good, so no further slot begins.
+        "job-failed" => JobFailed,
+        /// A write lost against a concurrent one.
+        "conflict" => Conflict { record: String },
+        /// An operator drained, cordoned, labelled or tainted the node, or undid that.
+        "orders-changed" => OrdersChanged { orders: NodeOrders },
+        /// Some nodes try a deploy before the others.
+        "wave-started" => WaveStarted { stack: StackName, nodes: usize },
+        /// This node reported how the first wave went on it.
+        "wave-reported" => WaveReported { stack: StackName, outcome: Outcome },
+        /// The first wave failed on a node, so the others keep the previous deploy.
+        "wave-failed" => WaveFailed { stack: StackName, outcome: Outcome },
+        /// The first wave succeeded, and the other nodes follow.
+        "wave-passed" => WavePassed { stack: StackName },
+        /// The first wave succeeded, but this node could not write that yet.
+        "wave-delayed" => WaveDelayed { stack: StackName, error: WriteError },
+        /// A deploy that is newer than the first wave stays in force.
+        "wave-superseded" => WaveSuperseded { stack: StackName },
+        /// The node holds the data of a volume.
+        "volume-bound" => VolumeBound { volume: VolumeName },
+        /// A volume is no longer bound to a node.
+        "volume-unbound" => VolumeUnbound { volume: VolumeName },
+    }
+}
+
+impl DesiredEvent {
+    pub(super) const fn level(&self) -> NoticeLevel {
+        match self {
+            Self::WaveReported { outcome, .. } => {
+                if matches!(outcome, Outcome::Well) {
+                    NoticeLevel::Info
+                } else {
+                    NoticeLevel::Warn
+                }
+            }
+            Self::ServiceAdded { .. }
+            | Self::ServiceRemoved
+            | Self::ServiceUpdated { .. }
+            | Self::ServiceScaled { .. }
+            | Self::ServiceMerged
+            | Self::JobComplete { .. }
+            | Self::JobFailed
+            | Self::OrdersChanged { .. }
+            | Self::WaveStarted { .. }
+            | Self::WavePassed { .. }
+            | Self::WaveDelayed { .. }
+            | Self::WaveSuperseded { .. }
+            | Self::VolumeBound { .. }
+            | Self::VolumeUnbound { .. } => NoticeLevel::Info,
+            Self::Conflict { .. } | Self::WaveFailed { .. } => NoticeLevel::Warn,
+        }
+    }
+}
+
+impl fmt::Display for DesiredEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ServiceAdded { revision } => write!(f, "wanted, at revision {revision}"),
+            Self::ServiceRemoved => f.write_str("no longer wanted"),
+            Self::ServiceUpdated { from, to } => write!(f, "wanted at revision {to} instead of {from}"),
+            Self::ServiceScaled { from, to } => write!(f, "wanted {to} times instead of {from}"),
+            Self::ServiceMerged => f.write_str("merged a new version with a concurrent scaling or restart"),
+            Self::JobComplete { slots } => write!(f, "complete: {slots} of {slots} finished"),
+            Self::JobFailed => f.write_str("failed: no further slot begins"),
+            Self::Conflict { record } => write!(f, "concurrent writes of {record}; see `dunlin conflicts`"),
+            Self::OrdersChanged { orders } => f.write_str(&orders_text(orders)),
+            Self::WaveStarted { stack, nodes } => write!(
+                f,
+                "stack {stack}: {nodes} nodes act on a new deploy first; the others follow if all is well there"
+            ),
+            Self::WaveReported { stack, outcome } => {
+                write!(f, "first wave of stack {stack}: {} here", outcome_text(*outcome))
+            }
+            Self::WaveFailed { stack, outcome } => write!(
+                f,
+                "first wave of stack {stack}: {} there; the others stay at the deploy before",
+                outcome_text(*outcome)
+            ),
+            Self::WavePassed { stack } => write!(f, "stack {stack}: all is well on the first nodes; the others follow"),
+            Self::WaveDelayed { stack, error } => write!(f, "stack {stack}: the others cannot follow yet: {error}"),
+            Self::WaveSuperseded { stack } => {
+                write!(f, "stack {stack}: a deploy made later than the first wave's stays in force")
+            }
+            Self::VolumeBound { volume } => write!(f, "the data of volume {volume} is here"),
+            Self::VolumeUnbound { volume } => write!(f, "volume {volume} has no home any more"),
+        }
+    }
+}
+
+fn orders_text(orders: &NodeOrders) -> String {
+    let mut words = Vec::new();
+    words.extend(orders.drain.map(|drain| match drain.deadline {
+        Some(deadline) => format!("drained, for {} s at most", deadline.as_secs()),
+        None => "drained".to_string(),
+    }));
+    words.extend(orders.cordoned.then(|| "cordoned".to_string()));
+    words.extend(orders.labels.iter().map(|(label, value)| format!("labelled {label}={value}")));
+    words.extend(orders.taints.iter().map(|taint| format!("tainted {taint}")));
+    if words.is_empty() { "under no orders any more".to_string() } else { words.join(", ") }
+}
+
+/// Describes how a first wave went on one node.
+pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Well => "all is well",
+        Outcome::Restarted => "the agent was started again",
+        Outcome::LeftOut => "the agent panicked over it",
+        Outcome::Refused => "a replica could not be made to run",
+    }
+}

@@ -1,0 +1,117 @@
+//! Events of kind `node`: the state of a node and its agent.
+
+use alloc::string::String;
+use core::fmt;
+
+use dunlin_gossip::contract::{Notice, NoticeLevel};
+use dunlin_gossip::engine::WriteError;
+use dunlin_gossip::model::AllocId;
+use dunlin_gossip::time::Duration;
+use dunlin_gossip::wire::RecordId;
+
+use crate::contract::codes::coded_enum;
+
+coded_enum! {
+    /// Something that happened to a node.
+    pub enum NodeEvent {
+        /// The gossip layer reports something about clocks, peers or replication.
+        "gossip-notice" => GossipNotice { notice: Notice },
+        /// A write to disk failed, and the agent ends.
+        "disk-failed" => DiskFailed { error: String },
+        /// The data directory is out of date, and the agent starts anew.
+        "state-outdated" => StateOutdated,
+        /// The gossip layer cannot go on, and the agent ends.
+        "fatal" => Fatal { error: String },
+        /// The watchdog restarted the agent because its loop was stuck.
+        "was-stuck" => WasStuck { report: String },
+        /// The agent skipped an unreadable entry of its state file.
+        "entry-skipped" => EntrySkipped { entry: String },
+        /// The agent stops a workload for which it has no claim.
+        "stray-stopped" => StrayStopped { allocation: AllocId },
+        /// The node was lost and came back, so it gets no new work for a while.
+        "flapping" => Flapping { count: u32, hold: Duration },
+        /// The node lost most of its peers at once, so it takes nothing over for a while.
+        "isolated" => Isolated { hold: Duration },
+        /// The node stops taking replicas from fuller nodes.
+        "rebalance-done" => RebalanceDone,
+        /// The list of voters changed.
+        "voters-changed" => VotersChanged { count: usize, version: u64 },
+        /// The node could not write a new list of voters.
+        "voters-unchanged" => VotersUnchanged { error: WriteError },
+        /// This version cannot read a record. It passes the record on.
+        "record-unreadable" => RecordUnreadable { record: RecordId, version: String },
+        /// A record made the agent panic. The node ignores it and passes it on.
+        "record-poisoned" => RecordPoisoned { record: String, version: String },
+        /// A service has fields that this version ignores.
+        "unknown-fields" => UnknownFields { service: String, version: String },
+        /// Too many events occurred at once, and some are missing.
+        "events-dropped" => EventsDropped { count: u64 },
+    }
+}
+
+impl NodeEvent {
+    pub(super) const fn level(&self) -> NoticeLevel {
+        match self {
+            Self::GossipNotice { notice } => notice.level,
+            Self::RebalanceDone | Self::VotersChanged { .. } => NoticeLevel::Info,
+            Self::EntrySkipped { .. }
+            | Self::StrayStopped { .. }
+            | Self::Flapping { .. }
+            | Self::Isolated { .. }
+            | Self::VotersUnchanged { .. }
+            | Self::RecordUnreadable { .. }
+            | Self::UnknownFields { .. }
+            | Self::EventsDropped { .. } => NoticeLevel::Warn,
+            Self::DiskFailed { .. }
+            | Self::StateOutdated
+            | Self::Fatal { .. }
+            | Self::WasStuck { .. }
+            | Self::RecordPoisoned { .. } => NoticeLevel::Error,
+        }
+    }
+}
+
+impl fmt::Display for NodeEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::GossipNotice { notice } => f.write_str(&notice.text),
+            Self::DiskFailed { error } => write!(f, "this node's disk failed: {error}"),
+            Self::StateOutdated => f.write_str("what this node holds is out of date; it starts anew"),
+            Self::Fatal { error } | Self::WasStuck { report: error } => f.write_str(error),
+            Self::EntrySkipped { entry } => write!(f, "an unreadable entry of the state file was left out: {entry}"),
+            Self::StrayStopped { allocation } => {
+                write!(f, "allocation {allocation} was found running without a claim and is stopped")
+            }
+            Self::Flapping { count, hold } => write!(
+                f,
+                "was lost and is back (of late: {count}); it gets no new work for {} s where others have room, \
+                 unless most nodes were lost too",
+                hold.as_secs()
+            ),
+            Self::Isolated { hold } => {
+                write!(f, "most of the roster is lost at once; nothing is taken over for {} s", hold.as_secs())
+            }
+            Self::RebalanceDone => f.write_str("has its share of what runs, as far as it can move"),
+            Self::VotersChanged { count, version } => {
+                write!(f, "the number of voters is {count} since version {version} of their list")
+            }
+            Self::VotersUnchanged { error } => write!(f, "the voters stay: {error}"),
+            Self::RecordUnreadable { record, version } => write!(
+                f,
+                "record {record:?} cannot be read by this version ({version}); it is kept and passed on, \
+                 its meaning is skipped here"
+            ),
+            Self::RecordPoisoned { record, version } => write!(
+                f,
+                "{record} made this agent ({version}) panic; its meaning is left out here, \
+                 the record is kept and passed on"
+            ),
+            Self::UnknownFields { service, version } => write!(
+                f,
+                "service {service} has fields that this version ({version}) does not know; \
+                 they are kept and passed on, and have no effect here"
+            ),
+            Self::EventsDropped { count } => write!(f, "{count} events of this moment are not shown"),
+        }
+    }
+}
