@@ -499,7 +499,11 @@ mod tests {
         let mut message = Message::new(1, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
         message.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
-        let client = Client { address: [10, 0, 0, u8::try_from(from).unwrap()].into(), is_tcp: true };
+        let client = Client {
+            address: [10, 0, 0, u8::try_from(from).unwrap()].into(),
+            listener: crate::tests::LOOPBACK,
+            is_tcp: true,
+        };
         match reply(shared, &message.to_vec().unwrap(), client, rng, &Tally::default()) {
             Reply::Ask(asker) => *asker,
             Reply::Send(_) | Reply::Nothing => panic!("{name} is not asked elsewhere"),

@@ -3,7 +3,7 @@
 //! Changes come in through [`DnsServer::apply`], which publishes a new snapshot; a query reads one snapshot from beginning to
 //! end and takes no lock. Common questions are answered from packet to packet by [`dunlin_names`], all others by hickory's
 //! types (`reply`), names of other zones by resolvers that others run (`forward`). This crate decides nothing about names:
-//! [`dunlin_names`] does.
+//! [`dunlin_names`] does, and [`dunlin_network`] for the members of the service network.
 
 mod cache;
 mod clients;
@@ -13,6 +13,7 @@ mod forward;
 mod gate;
 mod listen;
 mod mmsg;
+mod network;
 mod records;
 mod reply;
 mod resolver;

@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::Naming;
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Fqdn, NameChange, Zone};
+use dunlin_network::NetworkNames;
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
@@ -21,6 +23,7 @@ use crate::clients::{ClientUpstreams, Clients};
 use crate::cookie::Cookies;
 use crate::forward::Forwarder;
 use crate::gate::{Buckets, Network};
+use crate::network::ServiceNetwork;
 use crate::reply::Shared;
 use crate::resolver::Upstream;
 use crate::tally::{DnsAnswers, Tally};
@@ -154,7 +157,8 @@ impl DnsServer {
         if let Some(own) = config.forward.iter().find(|upstream| config.is_own(&config.listen, upstream.address)) {
             return Err(DnsError::AsksItself(own.address));
         }
-        let sockets: Result<Vec<Opened>, DnsError> = config.listen.iter().map(|address| open(*address)).collect();
+        let sockets: Result<Vec<Opened>, DnsError> =
+            config.listen.iter().map(|address| open(*address, false)).collect();
         let sockets = sockets?;
         let (shared, tally) = share(&config);
         let mut server =
@@ -177,7 +181,20 @@ impl DnsServer {
     /// # Errors
     /// [`DnsError`] if a socket cannot be opened; all else goes on.
     pub fn listen(&mut self, address: SocketAddr) -> Result<(), DnsError> {
-        self.attend(open(address)?)
+        self.attend(open(address, false)?)
+    }
+
+    /// Answers at one more address as soon as the host has it.
+    ///
+    /// # Errors
+    /// [`DnsError`] if a socket cannot be opened; all else goes on.
+    pub fn listen_early(&mut self, address: SocketAddr) -> Result<(), DnsError> {
+        self.attend(open(address, true)?)
+    }
+
+    /// Publishes the names of the service network. Clients that ask at `host_listener` count as this host's members.
+    pub fn set_network(&self, names: NetworkNames, host_listener: Option<IpAddr>) {
+        self.shared.network.store(Some(Arc::new(ServiceNetwork { names, host_listener })));
     }
 
     /// Asks these for names of other zones from now on and no others, except addresses of its own. If none is left to ask for all
@@ -216,14 +233,20 @@ impl DnsServer {
             let tally = Arc::<Tally>::default();
             self.tallies.push(Arc::clone(&tally));
             let buckets = Buckets::new(self.config.rate, self.config.own.clone(), seed.split("buckets").0);
-            Work { shared: Arc::clone(&self.shared), tally, buckets, rng: seed.split("shuffle").rng() }
+            Work {
+                listener: bound.ip(),
+                shared: Arc::clone(&self.shared),
+                tally,
+                buckets,
+                rng: seed.split("shuffle").rng(),
+            }
         };
         let udp = Udp::start(udp, work, seed);
         self.udp.push(udp.map_err(|source| DnsError::Listen { address: bound, protocol: "udp", source })?);
         let tally = Arc::<Tally>::default();
         self.tallies.push(Arc::clone(&tally));
         let (shared, idle) = (Arc::clone(&self.shared), self.config.tcp_idle);
-        let tcp = Tcp { shared, tally, idle, seed: seed.split("tcp") };
+        let tcp = Tcp { listener: bound.ip(), shared, tally, idle, seed: seed.split("tcp") };
         self.tcp.push(tokio::spawn(tcp::listen(listener, Arc::new(tcp))));
         self.addresses.push(bound);
         Ok(())
@@ -311,6 +334,7 @@ fn share(config: &DnsConfig) -> (Arc<Shared>, Arc<Tally>) {
     }
     let shared = Shared {
         zone: ArcSwap::from_pointee(zone),
+        network: ArcSwapOption::empty(),
         denies_from: if config.knows_zone { Instant::now().into() } else { OnceLock::new() },
         allow: config.allow.iter().copied().chain(config.own.iter().copied().map(Network::only)).collect(),
         cookies: Cookies::new(&mut config.seed.split("dns-cookies").rng()),
@@ -330,14 +354,14 @@ fn forwarder(upstreams: &[Upstream], seed: Seed, tally: Option<&Arc<Tally>>) -> 
 type Opened = (SocketAddr, Vec<UdpSocket>, TcpListener);
 
 /// Opens them. TCP comes first: it is never shared, and so tells whether another program has the address.
-fn open(address: SocketAddr) -> Result<Opened, DnsError> {
+fn open(address: SocketAddr, is_early: bool) -> Result<Opened, DnsError> {
     let count = std::thread::available_parallelism().map_or(1, usize::from).clamp(1, MOST_THREADS);
     let failed = |protocol, source| DnsError::Listen { address, protocol, source };
     // A free port of TCP may be taken in UDP; another is as good.
     for attempt in 0.. {
-        let tcp = listen_tcp(address).map_err(|source| failed("tcp", source))?;
+        let tcp = listen_tcp(address, is_early).map_err(|source| failed("tcp", source))?;
         let bound = tcp.local_addr().map_err(|source| failed("tcp", source))?;
-        let udp: io::Result<Vec<UdpSocket>> = (0..count).map(|_| udp::open(bound, count > 1)).collect();
+        let udp: io::Result<Vec<UdpSocket>> = (0..count).map(|_| udp::open(bound, count > 1, is_early)).collect();
         match udp {
             Ok(udp) => return Ok((bound, udp, tcp)),
             Err(error) if address.port() == 0 && error.kind() == io::ErrorKind::AddrInUse && attempt < 8 => {}
@@ -352,10 +376,13 @@ fn open(address: SocketAddr) -> Result<Opened, DnsError> {
 const TCP_SENDING: u32 = 64 << 10;
 
 /// As [`TcpListener::bind`] does, for an address that needs no looking up.
-fn listen_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+fn listen_tcp(address: SocketAddr, is_early: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if address.is_ipv6() {
         SockRef::from(&socket).set_only_v6(false)?;
+    }
+    if is_early {
+        setsockopt(&socket, sockopt::IpFreebind, &true)?;
     }
     socket.set_reuseaddr(true)?;
     // Connections inherit it.

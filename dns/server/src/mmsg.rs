@@ -263,14 +263,14 @@ mod tests {
 
     #[test]
     fn answers_to_one_neighbour_that_is_not_there_leave_room_for_others() {
-        let socket = crate::udp::open("127.0.0.1:0".parse().unwrap(), false).unwrap();
+        let socket = crate::udp::open("127.0.0.1:0".parse().unwrap(), false, false).unwrap();
         assert!(SockRef::from(&socket).send_buffer_size().unwrap() > 208 << 10);
     }
 
     #[test]
     fn an_answer_is_bound_to_an_interface_only_if_its_address_is() {
         for (listen, word) in [("0.0.0.0:0", 2), ("[::]:0", 4)] {
-            let Ok(socket) = crate::udp::open(listen.parse().unwrap(), false) else { continue };
+            let Ok(socket) = crate::udp::open(listen.parse().unwrap(), false, false) else { continue };
             let client = UdpSocket::bind("127.0.0.1:0").unwrap();
             client.send_to(b"?", ("127.0.0.1", socket.local_addr().unwrap().port())).unwrap();
             let mut batch = Batch::new();

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use dunlin_gossip::rng::Rng;
 use dunlin_names::{Answer, Fqdn, MAX_PAYLOAD, MIN_PAYLOAD, Zone};
 use hickory_proto::ProtoError;
@@ -22,6 +22,7 @@ use crate::cookie::{Cookies, Judged};
 use crate::decode::{decode, opt_at};
 use crate::forward::Forwarder;
 use crate::gate::Network;
+use crate::network::{Outcome, ServiceNetwork};
 use crate::records;
 use crate::tally::{Tally, add};
 
@@ -34,6 +35,8 @@ const MOST_ADDITIONAL: u8 = 8;
 /// What all threads and connections share.
 pub(crate) struct Shared {
     pub(crate) zone: ArcSwap<Zone>,
+    /// None while this node knows no service network.
+    pub(crate) network: ArcSwapOption<ServiceNetwork>,
     /// From when on what the zone does not have is not there. None: what it has is only the beginning.
     pub(crate) denies_from: OnceLock<Instant>,
     pub(crate) allow: Vec<Network>,
@@ -49,7 +52,14 @@ pub(crate) struct Shared {
 impl Shared {
     /// Who is on the list may ask, and whoever is known as a node of the flock, wherever it is.
     pub(crate) fn allows(&self, client: IpAddr) -> bool {
-        self.allow.iter().any(|network| network.contains(client)) || self.zone.load().has_node_at(client)
+        self.allow.iter().any(|network| network.contains(client))
+            || self.zone.load().has_node_at(client)
+            || self.network.load().as_ref().is_some_and(|network| network.contains(client))
+    }
+
+    /// True if the quick path may answer this client: it may ask, and gets the same answers as everybody.
+    pub(crate) fn allows_quick(&self, client: Client) -> bool {
+        self.allows(client.address) && self.network.load().as_ref().is_none_or(|network| !network.is_member(client))
     }
 
     /// What the flag RA says where nothing is asked elsewhere: nodes tell by it which of them answers all names there are.
@@ -67,6 +77,8 @@ impl Shared {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
+    /// The address of the socket at which it asked.
+    pub(crate) listener: IpAddr,
     pub(crate) is_tcp: bool,
 }
 
@@ -158,7 +170,7 @@ fn judge(shared: &Shared, message: &[u8], client: Client, rng: &mut Rng, tally: 
     let sections = match early {
         Some(code) => Sections::error(code),
         None if !is_query => Sections::error(ResponseCode::NotImp),
-        None => match sections(shared, &asker, is_allowed, rng, tally) {
+        None => match sections(shared, &asker, client, rng, tally) {
             Some(sections) => sections,
             None => return Reply::Ask(Box::new(asker)),
         },
@@ -198,13 +210,13 @@ fn edns(shared: &Shared, request: &Message, client: Client, is_allowed: bool) ->
 }
 
 /// What is answered; none if it is to be asked elsewhere.
-fn sections(shared: &Shared, asker: &Asker, is_allowed: bool, rng: &mut Rng, tally: &Tally) -> Option<Sections> {
+fn sections(shared: &Shared, asker: &Asker, client: Client, rng: &mut Rng, tally: &Tally) -> Option<Sections> {
     let Some(query) = &asker.query else {
         // Without a question, a cookie is all that can be asked for (RFC 7873 section 5.4).
         let has_cookie = asker.edns.as_ref().is_some_and(|(_, cookie)| cookie.is_some());
         return Some(Sections::error(if has_cookie { ResponseCode::NoError } else { ResponseCode::FormErr }));
     };
-    if !is_allowed {
+    if !shared.allows(client.address) {
         add(&tally.disallowed);
         return Some(Sections::error(ResponseCode::Refused));
     }
@@ -219,7 +231,13 @@ fn sections(shared: &Shared, asker: &Asker, is_allowed: bool, rng: &mut Rng, tal
     }
     let fqdn = Fqdn::from_labels(query.name().iter());
     let zone = shared.zone.load();
-    let answer = zone.answer(&fqdn, records::wanted(query.query_type()), rng);
+    let wanted = records::wanted(query.query_type());
+    let outcome = shared.network.load().as_ref().map(|network| network.answer(&zone, client, &fqdn, wanted, rng));
+    let (answer, may_forward) = match outcome.unwrap_or(Outcome::Other { may_forward: true }) {
+        Outcome::Answer(answer) => (answer, false),
+        Outcome::Other { may_forward } => (zone.answer(&fqdn, wanted, rng), may_forward),
+        Outcome::UnknownAsker => return Some(Sections::error(ResponseCode::ServFail)),
+    };
     let is_no = matches!(answer, Answer::NoData(_) | Answer::NoName(_));
     if !shared.may_tell(is_no, Instant::now()) && fqdn.within(zone.origin()).is_some() {
         return Some(Sections::error(ResponseCode::ServFail));
@@ -234,6 +252,8 @@ fn sections(shared: &Shared, asker: &Asker, is_allowed: bool, rng: &mut Rng, tal
         }
         Answer::NoData(soa) => Sections::negative(ResponseCode::NoError, &soa),
         Answer::NoName(soa) => Sections::negative(ResponseCode::NXDomain, &soa),
+        // Docker's server answers the same in an internal network.
+        Answer::NotOurs if !may_forward => Sections::error(ResponseCode::ServFail),
         // Who does not want recursion is not told what others asked for, either.
         Answer::NotOurs if asker.head.recursion_desired && shared.forwards_for(asker.address) => return None,
         Answer::NotOurs => Sections::error(ResponseCode::Refused),

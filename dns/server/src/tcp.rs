@@ -38,6 +38,7 @@ const AFTER_ERROR: Duration = Duration::from_millis(100);
 
 /// What every connection needs.
 pub(crate) struct Tcp {
+    pub(crate) listener: IpAddr,
     pub(crate) shared: Arc<Shared>,
     pub(crate) tally: Arc<Tally>,
     /// How long a client may be silent (RFC 7766 section 6.2.3 asks for seconds).
@@ -66,7 +67,7 @@ impl Tcp {
     /// The answer of the quick path.
     fn quick(&self, question: &[u8], client: Client, rng: &mut Rng) -> Option<Vec<u8>> {
         let shared = &self.shared;
-        if !shared.may_tell(true, Instant::now()) || !shared.allows(client.address) {
+        if !shared.may_tell(true, Instant::now()) || !shared.allows_quick(client) {
             return None;
         }
         let mut room = vec![0; usize::from(u16::MAX)];
@@ -175,7 +176,7 @@ async fn questions(mut read: OwnedReadHalf, address: IpAddr, tcp: &Tcp, mut rng:
         }
         question.resize(length.into(), 0);
         let Ok(Ok(_)) = timeout(tcp.idle, read.read_exact(&mut question)).await else { return };
-        let client = Client { address, is_tcp: true };
+        let client = Client { address, listener: tcp.listener, is_tcp: true };
         let since = Instant::now();
         let Some(mut room) = Room::take(&backlog, &answers).await else { return };
         let sent = match tcp.answer(&question, client, &mut rng).await {

@@ -149,9 +149,12 @@ fn most(question: &[u8]) -> usize {
     edns.map_or(MIN_PAYLOAD, |edns| edns.max_payload().clamp(MIN_PAYLOAD, MAX_PAYLOAD)).into()
 }
 
+pub(crate) const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
 pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
     Shared {
         zone: ArcSwap::from_pointee(zone),
+        network: arc_swap::ArcSwapOption::empty(),
         denies_from: Instant::now().into(),
         allow: Network::private(),
         cookies: Cookies::new(rng),
@@ -166,8 +169,9 @@ pub(crate) fn shared(zone: Zone, rng: &mut Rng) -> Shared {
 async fn what_takes_long_to_answer_by_a_connection_keeps_no_quick_answer_waiting() {
     let mut rng = Seed(9).rng();
     let shared = Arc::new(shared(zone(&mut rng), &mut rng));
-    let tcp = Tcp { shared: Arc::clone(&shared), tally: Arc::default(), idle: TCP_IDLE, seed: Seed(1) };
-    let client = Client { address: IpAddr::from([127, 0, 0, 1]), is_tcp: true };
+    let tcp =
+        Tcp { listener: LOOPBACK, shared: Arc::clone(&shared), tally: Arc::default(), idle: TCP_IDLE, seed: Seed(1) };
+    let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp: true };
     let [a, srv] = [1, 33].map(|kind| {
         let name = b"\x02s0\x04shop\x06dunlin\x08internal\0";
         [&[1, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], name, &[0, kind, 0, 1]].concat()
@@ -220,7 +224,7 @@ fn who_asks_too_often_is_told_to_use_tcp_with_no_more_bytes_unless_its_cookie_pr
 fn a_server_that_has_just_come_to_know_its_zone_denies_nothing_of_it() {
     let mut rng = Seed(7).rng();
     let mut shared = shared(zone(&mut rng), &mut rng);
-    let client = Client { address: IpAddr::from([127, 0, 0, 1]), is_tcp: false };
+    let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp: false };
     // A and AAAA of a node that has the first only, and a name that is not there.
     let mut codes = |shared: &Shared| {
         [("n1", 1), ("n1", 28), ("no", 1)].map(|(name, kind)| {
@@ -256,7 +260,7 @@ fn the_quick_path_answers_as_the_full_one_or_not_at_all() {
             continue;
         };
         let mut full = |is_tcp| {
-            let client = Client { address: IpAddr::from([127, 0, 0, 1]), is_tcp };
+            let client = Client { address: LOOPBACK, listener: LOOPBACK, is_tcp };
             match reply(&shared, &bytes, client, &mut rng, &Tally::default()) {
                 Reply::Send(full) => full,
                 Reply::Ask(_) | Reply::Nothing => panic!("the full path does not answer {bytes:?}"),

@@ -2,7 +2,7 @@
 //! lock. A thread that waits in the kernel costs less for a question than a task that is woken by a reactor.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle};
@@ -32,11 +32,14 @@ pub(crate) struct Udp {
     is_over: Arc<AtomicBool>,
 }
 
-/// Opens a socket. Several may share an address if they all say so.
-pub(crate) fn open(address: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
+/// Opens a socket. Several may share an address if they all say so. An early one may have an address that the host lacks.
+pub(crate) fn open(address: SocketAddr, is_shared: bool, is_early: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if is_shared {
         setsockopt(&socket, sockopt::ReusePort, &true)?;
+    }
+    if is_early {
+        setsockopt(&socket, sockopt::IpFreebind, &true)?;
     }
     if address.is_ipv6() {
         // `::` has the addresses of version 4 too, whatever the host's default is.
@@ -53,6 +56,7 @@ pub(crate) fn open(address: SocketAddr, is_shared: bool) -> io::Result<UdpSocket
 
 /// What a thread needs.
 pub(crate) struct Work {
+    pub(crate) listener: IpAddr,
     pub(crate) shared: Arc<Shared>,
     pub(crate) tally: Arc<Tally>,
     pub(crate) buckets: Buckets,
@@ -149,13 +153,13 @@ impl Work {
             let slip = (verdict == Verdict::Slip).then(|| slip(question)).flatten();
             return slip.map_or(0, |bytes| copy(&bytes, room));
         }
-        if let Some(zone) = zone.filter(|_| self.shared.allows(address))
+        let client = Client { address, listener: self.listener, is_tcp: false };
+        if let Some(zone) = zone.filter(|_| self.shared.allows_quick(client))
             && let Some(quick) = zone.quick(question, false, self.shared.offers_recursion(), &mut self.rng, room)
         {
             self.tally.count_quick(quick);
             return quick.len;
         }
-        let client = Client { address, is_tcp: false };
         match reply(&self.shared, question, client, &mut self.rng, &self.tally) {
             Reply::Send(bytes) => copy(&bytes, room),
             Reply::Ask(asker) => {

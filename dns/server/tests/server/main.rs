@@ -5,6 +5,7 @@ mod clients;
 mod families;
 mod forward;
 mod hostile;
+mod network;
 mod peer;
 mod resolved;
 mod rfc8906;

@@ -1,6 +1,7 @@
 //! From the core's statements about names to this node's DNS server.
 
 pub(crate) mod listen_addresses;
+mod network;
 pub mod resolvers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::Instant;
 use dunlin_names::{Instance, NameChange, Pending, Standing, Zone};
+use dunlin_network::{Host, NetworkMap, NetworkNames};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -43,6 +45,7 @@ const GOODBYE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Names {
     server: DnsServer,
+    me: NodeId,
     domain: String,
     cluster: String,
     /// Whom the operator names for other zones.
@@ -101,6 +104,7 @@ impl Names {
         let (server, workloads) = (DnsServer::start(config)?, settings.workload_dns);
         let mut names = Self {
             server,
+            me,
             domain,
             cluster,
             forward,
@@ -163,6 +167,35 @@ impl Names {
         }
         self.told(ip);
         self.read_host();
+    }
+
+    /// Says that this node takes part in the service network. Running containers keep their `resolv.conf` until the
+    /// first map tells which of them are attached.
+    pub(crate) fn expect_network(&self) {
+        self.resolvers.expect_network();
+    }
+
+    /// Answers the members of the service network by this map, and listens for them at the host's pool address.
+    pub(crate) fn set_network(&mut self, map: Arc<NetworkMap>) {
+        let address = map.hosts.get(&self.me).and_then(Host::pool_address).map(IpAddr::V4);
+        let here = address.filter(|ip| self.workloads != WorkloadDns::Off && self.listen_in_pool(*ip));
+        self.server.set_network(NetworkNames::new(Arc::clone(&map), self.me), self.resolvers.process_server());
+        self.resolvers.set_network(&map, self.me, here);
+    }
+
+    /// True if the server listens on port 53 of this pool address, which the host may not have yet.
+    fn listen_in_pool(&mut self, ip: IpAddr) -> bool {
+        let at = SocketAddr::new(ip, resolvers::PORT);
+        if !listen_addresses::covers(self.server.addresses(), at)
+            && let Err(error) = self.server.listen_early(at)
+        {
+            tracing::warn!(%error, "containers cannot ask this node for names in the service network");
+            return false;
+        }
+        if self.follows.is_none() {
+            self.forward_all();
+        }
+        true
     }
 
     /// Listens on port 53 there, if it does not yet.

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use dunlin_dns::{ClientUpstreams, Upstream};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{StackName, Workload};
+use dunlin_gossip::model::{AllocId, ContainerOption, StackName, Workload};
+use dunlin_network::NetworkMap;
 use futures_util::StreamExt;
 use futures_util::stream;
 use nix::net::if_::if_nametoindex;
@@ -28,6 +29,7 @@ use dunlin_core::contract::StartSpec;
 use crate::api::call::Door;
 use crate::dns::host_conf;
 use crate::dns::listen_addresses;
+use crate::dns::network::PoolServers;
 use crate::status::doctor::{Serves, ask_for_cluster};
 
 /// What clients of `resolv.conf` ask: it has no way to say another.
@@ -91,6 +93,10 @@ struct Found {
     host: Option<Vec<String>>,
     /// Addresses of other nodes at which servers were seen to answer, port 53.
     answering: BTreeSet<IpAddr>,
+    /// The servers of containers in the service network.
+    pool: PoolServers,
+    /// True while this node takes part in the service network and has no map of it yet.
+    is_map_pending: bool,
 }
 
 /// Known to the drivers and to who looks for servers.
@@ -213,20 +219,72 @@ impl Resolvers {
         format!("{stack}.{}", self.zone)
     }
 
-    /// What a container of the stack shall ask; none if it cannot ask this node: then its engine knows better.
-    pub(crate) fn of_container(&self, stack: &StackName) -> Option<ResolvConf> {
-        let here = self.found().here?;
-        Some(self.conf(here, stack))
+    pub(super) fn expect_network(&self) {
+        self.found().is_map_pending = true;
+    }
+
+    /// Takes the servers and the attached containers from a new map. `here` is where this node listens in the pool.
+    pub(super) fn set_network(&self, map: &NetworkMap, me: NodeId, here: Option<IpAddr>) {
+        let mut found = self.found();
+        let next = found.pool.next(map, me, here);
+        let changes_files = replace(&mut found.is_map_pending, false) || next.changes_files(&found.pool);
+        found.pool = next;
+        drop(found);
+        if changes_files {
+            self.elsewhere.send_modify(|_| {});
+        }
+    }
+
+    /// The address at which processes ask this node, if they do.
+    pub(super) fn process_server(&self) -> Option<IpAddr> {
+        self.found().of_processes
+    }
+
+    /// True if the container has an address in the service network.
+    pub(crate) fn is_attached(&self, alloc: AllocId) -> bool {
+        self.found().pool.attached.contains(&alloc)
+    }
+
+    /// The `resolv.conf` of a new container; none if it cannot ask this node, so that its engine knows better.
+    pub(crate) fn of_container(
+        &self,
+        alloc: AllocId,
+        stack: &StackName,
+        options: &[ContainerOption],
+    ) -> Option<ResolvConf> {
+        let elsewhere = *self.elsewhere.borrow();
+        let found = self.found();
+        let (here, elsewhere) = if found.pool.attached.contains(&alloc) {
+            (found.pool.here.or(found.here), found.pool.elsewhere)
+        } else if options.contains(&ContainerOption::HostNetwork) {
+            (found.of_processes.or(found.here), elsewhere)
+        } else {
+            (found.here, elsewhere)
+        };
+        Some(self.conf(here?, elsewhere, stack))
+    }
+
+    /// The new `resolv.conf` of a running container; none if the one that it has may be better.
+    pub(crate) fn of_running_container(
+        &self,
+        alloc: AllocId,
+        stack: &StackName,
+        options: &[ContainerOption],
+    ) -> Option<ResolvConf> {
+        if self.found().is_map_pending {
+            return None;
+        }
+        self.of_container(alloc, stack, options).filter(|conf| conf.servers.len() > 1 || self.is_attached(alloc))
     }
 
     /// What a process of the stack shall see in place of the host's `resolv.conf`; none if it sees the host's.
     pub(crate) fn of_process(&self, stack: &StackName) -> Option<ResolvConf> {
-        let here = self.found().of_processes?;
-        Some(self.conf(here, stack))
+        let here = self.process_server()?;
+        Some(self.conf(here, *self.elsewhere.borrow(), stack))
     }
 
-    fn conf(&self, here: IpAddr, stack: &StackName) -> ResolvConf {
-        let servers = [here].iter().chain(&*self.elsewhere.borrow()).map(ToString::to_string).collect();
+    fn conf(&self, here: IpAddr, elsewhere: Option<IpAddr>, stack: &StackName) -> ResolvConf {
+        let servers = [here].iter().chain(&elsewhere).map(ToString::to_string).collect();
         let options = OPTIONS.map(str::to_owned).to_vec();
         // The host's path does not follow: glibc goes on to it after SERVFAIL and empty answers too, while an agent starts or a service
         // is not ready, and there a bare name is a stranger's.
@@ -431,9 +489,9 @@ mod tests {
     fn a_container_asks_this_node_then_another_and_nobody_if_there_is_none() {
         let resolvers = Resolvers::new("dunlin.internal");
         resolvers.elsewhere(Some("192.0.2.7".parse().unwrap()));
-        assert_eq!(resolvers.of_container(&shop()), None, "it cannot ask here");
+        assert_eq!(resolvers.of_container(AllocId(1), &shop(), &[]), None, "it cannot ask here");
         resolvers.here("172.17.0.1".parse().unwrap());
-        let told = resolvers.of_container(&shop()).unwrap();
+        let told = resolvers.of_container(AllocId(1), &shop(), &[]).unwrap();
         assert_eq!(told.servers, ["172.17.0.1", "192.0.2.7"]);
         assert_eq!(told.search, ["shop.dunlin.internal"]);
         assert_eq!(told.options, ["ndots:1", "timeout:3"]);

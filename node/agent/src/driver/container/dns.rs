@@ -96,8 +96,10 @@ impl Engine {
             if let Ok(docker) = self.client() {
                 match call(self.inspect(&docker, id)).await {
                     Ok(container) => {
-                        let networks = container.network_settings?.networks?;
-                        return networks.into_values().find_map(|network| network.ip_address?.parse().ok());
+                        // One that was attached to the service network later has the engine's `bridge` too.
+                        let networks = container.network_settings?.networks?.into_iter();
+                        let (_, network) = networks.min_by_key(|(name, _)| name == "bridge")?;
+                        return network.ip_address?.parse().ok();
                     }
                     Err(error) if status(&error) == Some(404) => return None,
                     Err(_) => {}

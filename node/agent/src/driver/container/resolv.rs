@@ -50,8 +50,18 @@ impl Engine {
         let asks_this_node = !own.contains(&ContainerOption::NoNetwork)
             && (settings.servers.is_empty() || !spec.workload.is_on_host_network());
         settings.pass_to_engine(body.host_config.get_or_insert_default());
-        if let Some(names) = self.resolvers.of_container(&spec.replica.service.stack).filter(|_| asks_this_node) {
+        let is_attached = self.resolvers.is_attached(spec.alloc);
+        if is_attached && !own.contains(&ContainerOption::HostUts) {
+            // Kafka and Hadoop advertise their host name. Other hosts cannot resolve the engine's default, the container's id.
+            body.hostname.get_or_insert_with(|| spec.alloc.to_string());
+        }
+        let names = self.resolvers.of_container(spec.alloc, &spec.replica.service.stack, own);
+        if let Some(names) = names.filter(|_| asks_this_node) {
             let names = settings.apply(names);
+            if is_attached {
+                // The engine's own server at 127.0.0.11, which many nginx configurations name, then forwards to ours.
+                body.host_config.get_or_insert_default().dns = Some(names.servers.clone());
+            }
             match self.write(spec, names.to_string()).await {
                 Ok(file) => {
                     let mut mounting = body.clone();
@@ -98,7 +108,7 @@ impl Engine {
         stack: &StackName,
         options: &[ContainerOption],
     ) {
-        let names = self.resolvers.of_container(stack).filter(|names| names.servers.len() > 1);
+        let names = self.resolvers.of_running_container(alloc, stack, options);
         let names = names.map(|names| DnsSettings::of(options).apply(names));
         let (Some(names), dir) = (names, self.place.attempt(alloc, attempt)) else { return };
         let write = move || match dir.join(mounts::OWN).exists() && !is_changed_by_container(&dir)? {

@@ -1,0 +1,112 @@
+//! Answers for the members of the service network. [`dunlin_network`] resolves their names; the zone answers the rest.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use dunlin_gossip::rng::Rng;
+use dunlin_names::{Answer, Data, Fqdn, Record, Wanted, Zone, address_of_reverse};
+use dunlin_network::{Asker, NetworkNames, Resolved};
+
+use crate::reply::Client;
+
+/// Seconds for which a member may keep an answer.
+const TTL: u32 = 1;
+
+/// The service network as this server knows it.
+#[derive(Debug)]
+pub(crate) struct ServiceNetwork {
+    pub(crate) names: NetworkNames,
+    /// The address at which this host's processes and host-network containers ask.
+    pub(crate) host_listener: Option<IpAddr>,
+}
+
+/// The outcome of a member's question.
+pub(crate) enum Outcome {
+    /// The network has the answer.
+    Answer(Answer),
+    /// The name is not the network's. The zone answers it, or the upstream resolvers if `may_forward`.
+    Other { may_forward: bool },
+    /// This node has not heard of the container yet. Its own node has, and musl takes the first answer that is no failure.
+    UnknownAsker,
+}
+
+impl ServiceNetwork {
+    /// True if the answer may depend on the client.
+    pub(crate) fn is_member(&self, client: Client) -> bool {
+        self.container_address(client).is_some() || self.host_listener == Some(client.listener)
+    }
+
+    /// True if the address lies in the cluster's pools, which may be outside the private ranges.
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+        matches!(address.to_canonical(), IpAddr::V4(address) if self.names.is_in_pools(address))
+    }
+
+    fn container_address(&self, client: Client) -> Option<Ipv4Addr> {
+        let IpAddr::V4(address) = client.address.to_canonical() else { return None };
+        self.names.is_container_address(address).then_some(address)
+    }
+
+    pub(crate) fn answer(&self, zone: &Zone, client: Client, name: &Fqdn, wanted: Wanted, rng: &mut Rng) -> Outcome {
+        let in_zone = name.within(zone.origin());
+        let (asker, may_forward) = match self.container_address(client) {
+            Some(address) => match self.names.container(address) {
+                Some(asker) => (Some(asker), !self.names.is_internal(asker)),
+                None => return Outcome::UnknownAsker,
+            },
+            // All members on the host's network ask from one address. Their search path names their stack.
+            None if self.is_member(client) => (in_zone.and_then(|labels| self.host_members(labels)), true),
+            None => (None, true),
+        };
+        let answer = asker.and_then(|asker| match address_of_reverse(name) {
+            Some(address) => self.answer_reverse(zone, asker, name, address, wanted),
+            None => Some(answer_addresses(zone, name, wanted, self.resolve(asker, name, in_zone)?, rng)),
+        });
+        answer.map_or(Outcome::Other { may_forward }, Outcome::Answer)
+    }
+
+    fn host_members(&self, labels: &[String]) -> Option<&Asker> {
+        self.names.host_members(labels.last()?)
+    }
+
+    fn resolve(&self, asker: &Asker, name: &Fqdn, in_zone: Option<&[String]>) -> Option<Resolved> {
+        // musl and nginx ask for dotted names without the search path.
+        let Some(labels) = in_zone else { return self.names.resolve(asker, &name.labels().join(".")) };
+        let (stack, front) = labels.split_last().filter(|(_, front)| !front.is_empty())?;
+        let searched = || self.names.resolve(asker, &front.join("."));
+        (*stack == asker.stack()).then(searched).flatten().or_else(|| self.names.resolve(asker, &labels.join(".")))
+    }
+
+    fn answer_reverse(&self, zone: &Zone, asker: &Asker, name: &Fqdn, of: IpAddr, wanted: Wanted) -> Option<Answer> {
+        let IpAddr::V4(address) = of else { return None };
+        let soa = Record { name: name.clone(), ..zone.soa() };
+        Some(match self.names.is_in_pools(address).then(|| self.names.name_of(asker, address))? {
+            Some(target) if matches!(wanted, Wanted::Ptr | Wanted::Any) => {
+                let record = Record { name: name.clone(), ttl: TTL, data: Data::Ptr(absolute(zone, &target)) };
+                Answer::Found { answers: vec![record], additional: Vec::new() }
+            }
+            Some(_) => Answer::NoData(soa),
+            None => Answer::NoName(soa),
+        })
+    }
+}
+
+fn answer_addresses(zone: &Zone, name: &Fqdn, wanted: Wanted, resolved: Resolved, rng: &mut Rng) -> Answer {
+    let is_for_addresses = matches!(wanted, Wanted::A | Wanted::Aaaa | Wanted::Any);
+    // Records of other types describe published ports, which only the zone knows.
+    let zone_name =
+        if is_for_addresses { resolved.zone_name.map(|name| absolute(zone, &name)) } else { Some(name.clone()) };
+    if let Some(found @ Answer::Found { .. }) = zone_name.map(|name| zone.answer(&name, wanted, rng)) {
+        return found;
+    }
+    let mut addresses = resolved.addresses;
+    addresses.retain(|address| is_for_addresses && address.is_ipv6() == (wanted == Wanted::Aaaa));
+    if addresses.is_empty() {
+        return Answer::NoData(zone.soa());
+    }
+    rng.shuffle(&mut addresses);
+    let record = |address| Record { name: name.clone(), ttl: TTL, data: Data::Address(address) };
+    Answer::Found { answers: addresses.into_iter().map(record).collect(), additional: Vec::new() }
+}
+
+fn absolute(zone: &Zone, name: &str) -> Fqdn {
+    zone.origin().prefixed(&name.to_ascii_lowercase().split('.').collect::<Vec<_>>())
+}

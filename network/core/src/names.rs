@@ -1,0 +1,256 @@
+//! Names inside Compose networks. The answer depends on who asks, and not on which node answers.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, EndpointMode, NetworkName, ServiceKey, Slot};
+
+use crate::map::{Location, NetworkMap, Replica, Service};
+
+/// A map with the indexes that DNS needs.
+#[derive(Debug)]
+pub struct NetworkNames {
+    map: Arc<NetworkMap>,
+    /// The containers by their addresses.
+    containers: BTreeMap<Ipv4Addr, Asker>,
+    /// The processes and host-network containers of this host, by the name of their stack in lower case.
+    on_host: BTreeMap<String, Asker>,
+    /// The services that each name stands for, in each network.
+    names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>>,
+    /// The service of each container. A container's default host name is its allocation's id.
+    allocations: BTreeMap<AllocId, ServiceKey>,
+}
+
+/// A member of the network that asks for names.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Asker {
+    node: NodeId,
+    /// None for the members that use their host's network.
+    address: Option<Ipv4Addr>,
+    /// Its services: more than one if they share a network namespace. All are of one stack.
+    services: Vec<ServiceKey>,
+}
+
+/// The meaning of a name.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Resolved {
+    /// Its addresses. Empty if the name exists and nothing runs.
+    pub addresses: Vec<IpAddr>,
+    /// A name relative to the cluster's zone that leads to the same replicas. It is set if these have no address in the
+    /// network, and its records go before `addresses`: the zone knows on which addresses a process listens.
+    pub zone_name: Option<String>,
+}
+
+/// The replicas of a service that a name asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Selection {
+    /// The service as a whole.
+    Service,
+    /// `tasks.<service>`: all that run.
+    Tasks,
+    /// `<n>.<service>`.
+    Slot(Slot),
+    /// One container, by its default host name.
+    Allocation(AllocId),
+}
+
+impl Asker {
+    /// The name of its stack, in lower case.
+    #[must_use]
+    pub fn stack(&self) -> String {
+        self.services.first().map(|key| key.stack.as_str().to_ascii_lowercase()).unwrap_or_default()
+    }
+
+    fn add(&mut self, service: &ServiceKey) {
+        if self.services.last() != Some(service) {
+            self.services.push(service.clone());
+        }
+    }
+}
+
+impl NetworkNames {
+    /// Indexes a map for the DNS server of node `me`.
+    #[must_use]
+    pub fn new(map: Arc<NetworkMap>, me: NodeId) -> Self {
+        let (mut containers, mut on_host) = (BTreeMap::new(), BTreeMap::new());
+        let mut names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>> = BTreeMap::new();
+        let mut allocations = BTreeMap::new();
+        for (key, service) in &map.services {
+            for replica in &service.replicas {
+                let asker = |address| Asker { node: replica.node, address, services: Vec::new() };
+                if let Some(address) = map.address_from(me, replica) {
+                    containers.entry(address).or_insert_with(|| asker(Some(address))).add(key);
+                    allocations.insert(replica.alloc, key.clone());
+                } else if replica.location == Location::Host && replica.node == me {
+                    on_host.entry(key.stack.as_str().to_ascii_lowercase()).or_insert_with(|| asker(None)).add(key);
+                }
+            }
+            let ServiceKey { stack, service: name } = key;
+            for (network, membership) in &service.networks {
+                let own = [format!("{name}"), format!("{name}.{stack}"), format!("{name}.{network}")];
+                // Compose names containers `<stack>-<service>-<n>`, and Swarm names services `<stack>_<service>`.
+                let prefixed = [format!("{stack}-{name}"), format!("{stack}_{name}")];
+                let all = own.iter().chain(&prefixed).chain(&membership.aliases);
+                let names = names.entry(network.clone()).or_default();
+                all.for_each(|name| names.entry(name.to_ascii_lowercase()).or_default().push(key.clone()));
+            }
+        }
+        Self { map, containers, on_host, names, allocations }
+    }
+
+    /// True if the address lies in the container pool and is no host's own. Only containers have such addresses.
+    #[must_use]
+    pub fn is_container_address(&self, address: Ipv4Addr) -> bool {
+        self.map.pools.containers.contains(&address) && address.octets()[3] != 1
+    }
+
+    /// True if the address lies in one of the cluster's pools.
+    #[must_use]
+    pub fn is_in_pools(&self, address: Ipv4Addr) -> bool {
+        self.map.pools.containers.contains(&address) || self.map.pools.services.contains(&address)
+    }
+
+    /// The container with this address.
+    #[must_use]
+    pub fn container(&self, address: Ipv4Addr) -> Option<&Asker> {
+        self.containers.get(&address)
+    }
+
+    /// The processes and host-network containers that a stack has on this host. `stack` is in lower case.
+    #[must_use]
+    pub fn host_members(&self, stack: &str) -> Option<&Asker> {
+        self.on_host.get(stack)
+    }
+
+    /// True if all of the asker's networks are internal. Its questions must not leave the cluster either.
+    #[must_use]
+    pub fn is_internal(&self, asker: &Asker) -> bool {
+        self.services_of(asker).all(Service::is_internal)
+    }
+
+    /// The name of the container with this address, relative to the cluster's zone, if the asker may reach it.
+    #[must_use]
+    pub fn name_of(&self, asker: &Asker, address: Ipv4Addr) -> Option<String> {
+        let key = self.container(address)?.services.first()?;
+        let service = self.map.services.get(key).filter(|service| self.shares_network(asker, service))?;
+        let replica = service.replicas.iter().find(|replica| replica.address() == Some(address))?;
+        Some(match replica.slot {
+            Slot::Number(number) => format!("{number}.{}.{}", key.service, key.stack),
+            Slot::Node(_) | Slot::Run(..) => format!("{}.{}", replica.alloc, key.stack),
+        })
+    }
+
+    /// Resolves a name in lower case, without the cluster's zone. None if no network of the asker has the name.
+    #[must_use]
+    pub fn resolve(&self, asker: &Asker, name: &str) -> Option<Resolved> {
+        let (keys, selection) = self.select(asker, name)?;
+        let mut resolved = Resolved::default();
+        for key in keys {
+            let service = self.map.services.get(key)?;
+            let found = self.resolve_service(asker, key, service, selection);
+            resolved.addresses.extend(found.addresses);
+            resolved.zone_name = resolved.zone_name.or(found.zone_name);
+        }
+        resolved.addresses.sort_unstable();
+        resolved.addresses.dedup();
+        Some(resolved)
+    }
+
+    /// The services that a name stands for, and the replicas of them that it asks for.
+    fn select(&self, asker: &Asker, name: &str) -> Option<(BTreeSet<&ServiceKey>, Selection)> {
+        let whole = || Some((self.find(asker, name)?, Selection::Service));
+        let part = || {
+            let (first, rest) = name.split_once('.')?;
+            let keys = self.find(asker, rest)?;
+            Some((keys, if first == "tasks" { Selection::Tasks } else { Selection::Slot(self.parse_slot(first)?) }))
+        };
+        let compose_container = || {
+            let (service, number) = name.rsplit_once(['-', '_'])?;
+            let mut keys = self.find(asker, service)?;
+            keys.retain(|key| service.len() == key.stack.as_str().len() + 1 + key.service.as_str().len());
+            (!keys.is_empty()).then_some((keys, Selection::Slot(Slot::Number(number.parse().ok()?))))
+        };
+        let host_name = || {
+            let (first, stack) = name.split_once('.').map_or((name, None), |(first, stack)| (first, Some(stack)));
+            let (alloc, key) = self.allocations.get_key_value(&AllocId::parse(first)?)?;
+            let is_meant = stack.is_none_or(|stack| stack.eq_ignore_ascii_case(key.stack.as_str()));
+            let is_reached = self.shares_network(asker, self.map.services.get(key)?);
+            (is_meant && is_reached).then(|| (BTreeSet::from([key]), Selection::Allocation(*alloc)))
+        };
+        whole().or_else(part).or_else(compose_container).or_else(host_name)
+    }
+
+    /// A replica's number, or the node of a global service's replica.
+    fn parse_slot(&self, label: &str) -> Option<Slot> {
+        let node = || self.map.hosts.iter().find(|(_, host)| host.name.as_str().eq_ignore_ascii_case(label));
+        label.parse().ok().map(Slot::Number).or_else(|| node().map(|(node, _)| Slot::Node(*node)))
+    }
+
+    /// The services with this name in the asker's networks. Those of its own stack hide those of others.
+    fn find(&self, asker: &Asker, name: &str) -> Option<BTreeSet<&ServiceKey>> {
+        let stack = &asker.services.first()?.stack;
+        let linked = self.services_of(asker).find_map(|own| match own.links.get(name) {
+            Some(service) => Some(format!("{service}.{stack}").to_ascii_lowercase()),
+            None => own.external_links.get(name).cloned(),
+        });
+        let name = linked.as_deref().unwrap_or(name);
+        let networks = self.services_of(asker).flat_map(|own| own.networks.keys());
+        let mut keys: BTreeSet<&ServiceKey> =
+            networks.filter_map(|network| self.names.get(network)?.get(name)).flatten().collect();
+        if keys.iter().any(|key| key.stack == *stack) {
+            keys.retain(|key| key.stack == *stack);
+        }
+        (!keys.is_empty()).then_some(keys)
+    }
+
+    fn resolve_service(&self, asker: &Asker, key: &ServiceKey, service: &Service, selection: Selection) -> Resolved {
+        let all = service.replicas.iter();
+        let selected: Vec<&Replica> = match selection {
+            Selection::Service => service.serving().collect(),
+            // A container may ask for itself before its node has heard that it runs.
+            Selection::Tasks => all.filter(|r| r.is_running() || is_asker(asker, r)).collect(),
+            Selection::Slot(slot) => all.filter(|r| r.slot == slot && (r.is_running() || is_asker(asker, r))).collect(),
+            Selection::Allocation(alloc) => all.filter(|replica| replica.alloc == alloc).collect(),
+        };
+        let is_outside = !selected.is_empty() && selected.iter().all(|replica| replica.address().is_none());
+        if selection == Selection::Service && !is_outside {
+            // ZooKeeper and Kafka bind to the address of their own name.
+            let own = service.replicas.iter().find(|replica| is_asker(asker, replica));
+            let own = own.filter(|own| service.replicas.iter().all(|replica| replica.slot == own.slot));
+            let stable = service.virtual_address.filter(|_| service.endpoint_mode == EndpointMode::Virtual);
+            let is_waiting_outside =
+                selected.is_empty() && service.replicas.iter().any(|replica| replica.location == Location::Outside);
+            if let Some(address) = own.and_then(Replica::address).or_else(|| stable.filter(|_| !is_waiting_outside)) {
+                return Resolved { addresses: Vec::from([address.into()]), zone_name: None };
+            }
+        }
+        let address = |replica: &&Replica| match replica.location {
+            Location::Container(_) => self.map.address_from(asker.node, replica).map(IpAddr::V4),
+            Location::Outside if !is_outside => None,
+            Location::Host | Location::Outside => self.map.hosts.get(&replica.node).map(|host| host.service_address),
+        };
+        let zone_name = match selection {
+            Selection::Service if is_outside => Some(format!("{}.{}", key.service, key.stack)),
+            Selection::Slot(Slot::Number(n)) if is_outside => Some(format!("{n}.{}.{}", key.service, key.stack)),
+            Selection::Service | Selection::Tasks | Selection::Slot(_) | Selection::Allocation(_) => None,
+        };
+        Resolved { addresses: selected.iter().filter_map(address).collect(), zone_name }
+    }
+
+    fn services_of<'a>(&'a self, asker: &'a Asker) -> impl Iterator<Item = &'a Service> {
+        asker.services.iter().filter_map(|key| self.map.services.get(key))
+    }
+
+    fn shares_network(&self, asker: &Asker, service: &Service) -> bool {
+        self.services_of(asker).flat_map(|own| own.networks.keys()).any(|name| service.networks.contains_key(name))
+    }
+}
+
+fn is_asker(asker: &Asker, replica: &Replica) -> bool {
+    asker.address.is_some() && asker.address == replica.address() && asker.node == replica.node
+}

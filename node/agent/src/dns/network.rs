@@ -1,0 +1,46 @@
+//! Chooses the name servers of this node's containers in the service network.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::AllocId;
+use dunlin_network::{Location, NetworkMap};
+
+/// The name servers inside the container pool, and the containers that ask them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct PoolServers {
+    /// This host's pool address; none if its server cannot listen there.
+    pub(super) here: Option<IpAddr>,
+    /// Another host's pool address. A question reaches it through the tunnel, with the container's own address.
+    pub(super) elsewhere: Option<IpAddr>,
+    /// This node's containers that have an address in the pool.
+    pub(super) attached: BTreeSet<AllocId>,
+    /// This node's containers that have none.
+    outside: BTreeSet<AllocId>,
+}
+
+impl PoolServers {
+    /// The servers for a new map. The second server stays as long as its host is up, or no other host is.
+    pub(super) fn next(&self, map: &NetworkMap, me: NodeId, here: Option<IpAddr>) -> Self {
+        // Each node begins behind its own id, which spreads the load.
+        let ring = map.hosts.range(me..).chain(map.hosts.range(..me)).filter(|(node, _)| **node != me);
+        let up = ring.filter(|(_, host)| !host.is_down).filter_map(|(_, host)| host.pool_address().map(IpAddr::V4));
+        let kept = up.clone().find(|address| Some(*address) == self.elsewhere);
+        let mut next =
+            Self { here, elsewhere: kept.or_else(|| up.clone().next()).or(self.elsewhere), ..Self::default() };
+        for replica in map.services.values().flat_map(|service| &service.replicas).filter(|r| r.node == me) {
+            match replica.location {
+                Location::Container(_) => next.attached.insert(replica.alloc),
+                Location::Outside => next.outside.insert(replica.alloc),
+                Location::Host => false,
+            };
+        }
+        next
+    }
+
+    /// True if the `resolv.conf` of a running container may differ between `before` and this.
+    pub(super) fn changes_files(&self, before: &Self) -> bool {
+        (self.here, self.elsewhere) != (before.here, before.elsewhere) || !self.attached.is_disjoint(&before.outside)
+    }
+}
