@@ -17,6 +17,7 @@
 extern crate alloc;
 
 mod allocation;
+pub mod amount;
 mod boot;
 pub mod claims;
 pub mod contract;

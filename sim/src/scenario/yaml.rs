@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use dunlin_core::amount::{Dialect, parse_duration, parse_size};
 use dunlin_gossip::rng::Ratio;
 use saphyr::{LoadableYamlNode as _, MarkedYaml, Scalar, YamlData};
 use serde_json::Value as Json;
@@ -10,7 +11,7 @@ use serde_json::Value as Json;
 use super::Count;
 use super::keys::given_twice;
 use super::zones::numbered;
-use crate::world::queue::{MS, Nanos, SECOND};
+use crate::world::queue::Nanos;
 
 /// Finds a file that a scenario names: under which path, and what it says.
 pub(super) type Reader<'a> = &'a dyn Fn(&str) -> Result<(String, String), String>;
@@ -210,10 +211,7 @@ impl<'a> Value<'a> {
     /// `100KiB/s`, `1MiB/s`, in bytes a second.
     pub(super) fn rate(&self) -> Result<u64, String> {
         let text = self.text()?;
-        let parsed = [("KiB/s", 10), ("MiB/s", 20), ("GiB/s", 30)].iter().find_map(|(unit, shift)| {
-            let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-            number.checked_mul(1 << shift)
-        });
+        let parsed = text.strip_suffix("/s").and_then(|size| parse_multiple_of(size, 1 << 10));
         parsed.ok_or_else(|| self.refuse("must be a rate such as 100KiB/s or 1MiB/s; 0KiB/s for no bound"))
     }
 
@@ -255,20 +253,20 @@ impl<'a> Value<'a> {
     /// `64MiB`, `2GiB`.
     pub(super) fn bytes(&self) -> Result<u64, String> {
         let text = self.text()?;
-        let parsed = [("MiB", 20), ("GiB", 30)].iter().find_map(|(unit, shift)| {
-            let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-            number.checked_mul(1 << shift)
-        });
-        parsed.ok_or_else(|| self.refuse("must be an amount such as 64MiB or 2GiB"))
+        let parsed = parse_multiple_of(&text, 1 << 20);
+        parsed.ok_or_else(|| self.refuse("must be an amount such as 64MiB or 2GiB, in whole MiB"))
     }
 }
 
+/// Parses whole microseconds. A scenario is written back in that unit, and has to replay the same.
 fn parse_time(text: &str) -> Option<Nanos> {
-    let units = [("us", 1_000), ("ms", MS), ("s", SECOND), ("m", 60 * SECOND)];
-    units.iter().find_map(|(unit, nanos)| {
-        let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-        number.checked_mul(*nanos)
-    })
+    let nanos = Nanos::try_from(parse_duration(text, Dialect::Dunlin)?.as_nanos()).ok()?;
+    nanos.is_multiple_of(1_000).then_some(nanos)
+}
+
+/// Parses a size that is a multiple of `unit`, in which a scenario is written back.
+fn parse_multiple_of(text: &str, unit: u64) -> Option<u64> {
+    parse_size(text, Dialect::Dunlin).filter(|bytes| bytes.is_multiple_of(unit))
 }
 
 fn scalar_text(node: &MarkedYaml<'_>) -> Option<String> {

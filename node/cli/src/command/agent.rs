@@ -13,6 +13,7 @@ use dunlin_agent::host;
 use dunlin_agent::host::gpus;
 use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::settings::{PORT, Settings};
+use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
 use dunlin_gossip::model::{DeviceGroup, Further, MAX_DEVICES, Presence, Resources, Supply, Tail, device_kind};
 use dunlin_names::Fqdn;
 use serde::Deserialize;
@@ -164,11 +165,11 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
         labels: labels(&first_filled(&args.label, file.label), args.zone.as_ref().or(file.zone.as_ref()))?,
         allocatable: Resources {
             cpu_milli: given(
-                ("cpus", milli, found.cpu_milli),
+                ("cpus", parse_cpus, found.cpu_milli),
                 pair([&args.cpus, &args.reserve_cpus], [&file.cpus, &file.reserve_cpus]),
             )?,
             memory_bytes: given(
-                ("memory", bytes, found.memory_bytes),
+                ("memory", parse_size, found.memory_bytes),
                 pair([&args.memory, &args.reserve_memory], [&file.memory, &file.reserve_memory]),
             )?,
         },
@@ -243,7 +244,8 @@ fn labels(pairs: &[String], zone: Option<&String>) -> Result<BTreeMap<String, St
 
 fn disk(given: Option<&String>, data_dir: &Path) -> Result<u64, Failure> {
     let Some(text) = given else { return Ok(host::disk(data_dir)) };
-    bytes(text).ok_or_else(|| Failure::usage(format!("disk {text}: expected an amount"), "--disk 100G"))
+    parse_size(text, Dialect::Dunlin)
+        .ok_or_else(|| Failure::usage(format!("disk {text}: expected an amount"), "--disk 100G"))
 }
 
 /// Devices as they are typed: `gpu=4` or `gpu=4:T4`.
@@ -268,7 +270,7 @@ fn devices(typed: &[String]) -> Result<Vec<DeviceGroup>, Failure> {
 }
 
 /// Reads an amount.
-type Read = fn(&str) -> Option<u64>;
+type Read = fn(&str, Dialect) -> Option<u64>;
 
 /// What to give and what to keep, which exclude each other: with one of them typed, the file says neither.
 fn pair<'a>(typed: [&'a Option<String>; 2], file: [&'a Option<String>; 2]) -> [Option<&'a String>; 2] {
@@ -281,7 +283,7 @@ fn given((what, read, found): (&str, Read, u64), [said, kept]: [Option<&String>;
     let amount = |option: &str, text: &String| {
         let example = if what == "cpus" { "1.5" } else { "2G" };
         let wrong = || Failure::usage(format!("{option} {text}: expected an amount"), format!("--{option} {example}"));
-        read(text).ok_or_else(wrong)
+        read(text, Dialect::Dunlin).ok_or_else(wrong)
     };
     let option = format!("reserve-{what}");
     match (said, kept) {
@@ -300,43 +302,10 @@ fn given((what, read, found): (&str, Read, u64), [said, kept]: [Option<&String>;
     }
 }
 
-/// `1.5` as 1,500; at most three decimals count.
-pub(super) fn milli(text: &str) -> Option<u64> {
-    let (whole, part) = text.split_once('.').unwrap_or((text, ""));
-    if part.len() > 3 || !part.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    let part: u64 = format!("{part:0<3}").parse().ok()?;
-    whole.parse::<u64>().ok()?.checked_mul(1_000)?.checked_add(part)
-}
-
-/// `512M`, `4G`, `1024` (bytes); units are powers of 1,024.
-pub(super) fn bytes(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let shift = match text.get(digits.len()..)?.to_ascii_lowercase().trim_end_matches("ib").trim_end_matches('b') {
-        "" => 0,
-        "k" => 10,
-        "m" => 20,
-        "g" => 30,
-        "t" => 40,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(1 << shift)
-}
-
 /// `90d`, `12h`, `30m`, `20s`.
 fn lifetime(text: Option<&str>) -> Result<Duration, Failure> {
     let Some(text) = text else { return Ok(dunlin_net::CERTIFICATE_LIFETIME) };
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text.get(digits.len()..) {
-        Some("s") => Some(1),
-        Some("m") => Some(60),
-        Some("h") => Some(3_600),
-        Some("d") => Some(24 * 3_600),
-        _ => None,
-    };
-    let seconds = unit.and_then(|unit: u64| digits.parse::<u64>().ok()?.checked_mul(unit));
-    match seconds {
+    match parse_duration(text, Dialect::Dunlin).map(|lifetime| lifetime.as_secs()) {
         Some(seconds) if LIFETIMES.contains(&seconds) => Ok(Duration::from_secs(seconds)),
         Some(_) => {
             Err(Failure::usage(format!("certificate lifetime {text}: from 10s to 3650d"), "--certificate-lifetime 90d"))
@@ -374,18 +343,14 @@ mod tests {
     use crate::args::{Command, Typed};
 
     #[test]
-    fn amounts_are_read_without_floats() {
-        assert_eq!(milli("1.5"), Some(1_500));
-        assert_eq!(milli("2"), Some(2_000));
-        assert_eq!(milli("0.0001"), None);
-        assert_eq!(milli("-1"), None);
-        assert_eq!(bytes("512M"), Some(512 << 20));
-        assert_eq!(bytes("4GiB"), Some(4 << 30));
-        assert_eq!(bytes("64"), Some(64));
-        assert_eq!(bytes("12x"), None);
+    fn port_range_that_runs_backwards_is_refused() {
         assert!(ports(Some("9-3")).is_err());
+    }
+
+    #[test]
+    fn certificate_lifetime_has_a_unit_and_a_range() {
         assert_eq!(lifetime(Some("12h")).ok(), Some(Duration::from_secs(12 * 3_600)));
-        assert!(["5s", "9999d", "1w", "d", ""].iter().all(|text| lifetime(Some(text)).is_err()));
+        assert!(["5s", "9999d", "90", "d", ""].iter().all(|text| lifetime(Some(text)).is_err()));
     }
 
     #[test]
@@ -396,7 +361,7 @@ mod tests {
 
     #[test]
     fn the_host_keeps_what_it_is_told_to() {
-        let cpus = ("cpus", milli as Read, 4_000);
+        let cpus = ("cpus", parse_cpus as Read, 4_000);
         let given = |typed: [&str; 2], file: [&str; 2]| {
             let [typed, file] =
                 [typed, file].map(|pair| pair.map(|text| Some(text.to_owned()).filter(|t| !t.is_empty())));

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode};
+use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
 use serde_json::Value;
 
@@ -19,6 +20,8 @@ use crate::render::waiting;
 
 /// Pause between two looks while waiting.
 const LOOK: Duration = Duration::from_millis(200);
+/// The longest deadline of a drain.
+const MAX_DEADLINE: Duration = Duration::from_secs(30 * 86_400);
 
 /// An order without more to it.
 pub(super) fn plain(client: &Client, node: &str, order: OrderWord, options: &OrderOptions) -> Done {
@@ -34,7 +37,7 @@ pub(super) fn plain(client: &Client, node: &str, order: OrderWord, options: &Ord
 
 /// `dunlin node drain`
 pub(super) fn drain(client: &Client, node: &str, deadline: Option<&str>, wait: bool, options: &OrderOptions) -> Done {
-    let deadline = deadline.map(duration).transpose()?;
+    let deadline = deadline.map(parse_deadline).transpose()?;
     let mut body = body(node, OrderWord::Drain, options)?;
     body.deadline_ms = deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
     let started = Instant::now();
@@ -157,18 +160,10 @@ fn left(rows: &[Value], id: &str) -> BTreeMap<String, String> {
     .collect()
 }
 
-/// `90s`, `10m`, `2h`.
-fn duration(text: &str) -> Result<Duration, Failure> {
-    let wrong = || Failure::usage(format!("--deadline {text}: not a time"), "--deadline 90s, 10m or 2h");
-    let (number, unit) = text.split_at(text.len() - text.chars().next_back().map_or(0, char::len_utf8));
-    let factor = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        _ => return Err(wrong()),
-    };
-    let seconds = number.parse::<u64>().ok().and_then(|n| n.checked_mul(factor)).filter(|s| *s <= 30 * 86_400);
-    seconds.map(Duration::from_secs).ok_or_else(wrong)
+/// Parses `--deadline`: at most 30 days.
+fn parse_deadline(text: &str) -> Result<Duration, Failure> {
+    let wrong = || Failure::usage(format!("--deadline {text}: not a time up to 30d"), "--deadline 90s, 10m or 2h");
+    parse_duration(text, Dialect::Dunlin).filter(|deadline| *deadline <= MAX_DEADLINE).ok_or_else(wrong)
 }
 
 #[cfg(test)]
@@ -183,13 +178,13 @@ mod tests {
 
     #[test]
     fn deadlines_have_a_unit() {
-        let seconds = |text| duration(text).ok().map(|d| d.as_secs());
+        let seconds = |text| parse_deadline(text).ok().map(|d| d.as_secs());
         assert_eq!(
             [seconds("90s"), seconds("10m"), seconds("2h"), seconds("0s")],
             [Some(90), Some(600), Some(7_200), Some(0)]
         );
-        for not in ["", "90", "m", "-1s", "1.5h", "10µ", "99999h"] {
-            assert!(duration(not).is_err(), "{not}");
+        for not in ["", "90", "m", "-1s", "10µ", "99999h"] {
+            assert!(parse_deadline(not).is_err(), "{not}");
         }
     }
 

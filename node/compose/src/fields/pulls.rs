@@ -4,10 +4,11 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 
+use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_core::images::PullPolicy;
 use dunlin_gossip::model::{ContainerOption, ServiceName};
 
-use super::amounts::{duration, parse_duration};
+use super::amounts::duration;
 use crate::problem::Log;
 use crate::tree::{Entry, Kind};
 use crate::value::{Value, quoted};
@@ -54,8 +55,8 @@ fn policy(service: &Entry, log: &mut Log<'_>) -> Option<PullPolicy> {
             None => Some(PullPolicy::Always),
         },
         other => {
-            let nanos = other.strip_prefix("every_").and_then(parse_duration);
-            let seconds = nanos.and_then(|nanos| u64::try_from(nanos / 1_000_000_000).ok());
+            let period = other.strip_prefix("every_").and_then(|text| parse_duration(text, Dialect::Compose));
+            let seconds = period.map(|period| period.as_secs());
             if seconds.is_none() {
                 value.error(log, format!("{} is no pull policy", quoted(other)), POLICIES);
             }

@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use dunlin_compose::Project;
+use dunlin_core::amount::{Dialect, parse_cpus, parse_size};
 use dunlin_gossip::model::{ConstraintOp, Service};
 use dunlin_sim::scenario::{quoted, service_text, zones_named};
 use serde::Serialize;
 
 use crate::args::SimInit;
+use crate::command::Done;
 use crate::command::project::Input;
-use crate::command::{Done, agent};
 use crate::failure::{Failure, Kind};
 use crate::render;
 
@@ -80,8 +81,8 @@ fn size(args: &SimInit) -> Result<(u64, u64), Failure> {
     let bad = |option: &str, text: &str, example| {
         Failure::usage(format!("{option} {text}: expected an amount"), format!("{option} {example}"))
     };
-    let cpus = agent::milli(&args.cpus).filter(|milli| *milli > 0);
-    let memory = agent::bytes(&args.memory).map(|bytes| bytes >> 20).filter(|mib| *mib > 0);
+    let cpus = parse_cpus(&args.cpus, Dialect::Dunlin).filter(|milli| *milli > 0);
+    let memory = parse_size(&args.memory, Dialect::Dunlin).map(|bytes| bytes >> 20).filter(|mib| *mib > 0);
     Ok((
         cpus.ok_or_else(|| bad("--cpus", &args.cpus, "4"))?,
         memory.ok_or_else(|| bad("--memory", &args.memory, "8G"))?,
