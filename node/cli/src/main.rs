@@ -10,6 +10,7 @@ mod command;
 mod demo;
 mod failure;
 mod render;
+mod rows;
 
 use std::process::ExitCode;
 

@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 
 pub use event::EventRow;
 
+pub use crate::status::snapshot::PeerSight;
+
 /// `POST /v1/deploy`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DeployBody {

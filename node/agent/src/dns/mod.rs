@@ -66,17 +66,17 @@ pub(crate) struct Names {
 /// What stands at a name, and why.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "ResolvedName")]
-pub(crate) struct Explained {
+pub struct Explained {
     /// The whole name.
-    name: String,
+    pub name: String,
     /// `exists`, `nothing` (NXDOMAIN), `forwarded` or `refused`.
-    standing: &'static str,
+    pub standing: &'static str,
     /// All its records, as lines of a zone file.
-    records: Vec<String>,
+    pub records: Vec<String>,
     /// `stack/service` that it leads to.
-    service: Option<String>,
+    pub service: Option<String>,
     /// That service's allocations, and what leaves some of them out.
-    instances: Vec<NamedRow>,
+    pub instances: Vec<NamedRow>,
 }
 
 impl Names {

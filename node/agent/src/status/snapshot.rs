@@ -175,23 +175,29 @@ pub(crate) struct Dns {
 }
 
 /// A peer as this node sees it.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct PeerSight {
-    pub(crate) node: String,
-    pub(crate) id: String,
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct PeerSight {
+    /// Its name.
+    pub node: String,
+    /// Its id.
+    pub id: String,
+    /// `alive`, `suspect`, `down` or `left`.
     #[schemars(with = "String")]
-    pub(crate) state: MemberState,
+    pub state: MemberState,
     /// Since when it is in that state here; null since before this agent's start.
-    pub(crate) since_ms: Option<u64>,
+    pub since_ms: Option<u64>,
     /// How long ago its last packet or frame came; null if none did.
-    pub(crate) view_age_ms: Option<u64>,
+    pub view_age_ms: Option<u64>,
     /// Its clock minus ours, transit included.
-    pub(crate) clock_offset_ms: Option<i64>,
+    pub clock_offset_ms: Option<i64>,
     /// The round trip over its link; null without one.
-    pub(crate) rtt_us: Option<u64>,
-    pub(crate) suspicions: u64,
-    pub(crate) flaps: u64,
-    pub(crate) version: String,
+    pub rtt_us: Option<u64>,
+    /// How often it became suspect.
+    pub suspicions: u64,
+    /// How often it was alive again after being suspect or down.
+    pub flaps: u64,
+    /// Its agent's version.
+    pub version: String,
 }
 
 impl Agent {

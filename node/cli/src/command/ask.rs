@@ -1,18 +1,17 @@
 //! `dunlin plan`, `whatif`, `explain`: questions about placement. Nothing changes by them.
 
-use std::process::ExitCode;
-
 use dunlin_agent::api::types::{PlanBody, WhatIfBody};
 use dunlin_core::query::ask::Change;
 use serde_json::Value;
 
-use super::listing::{after, list, number, rows, text};
+use super::listing::{after, fetch, show};
 use super::{Done, deploy, local_paths, project};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
-use crate::render::table::Table;
+use crate::render::table::{Table, cell};
 use crate::render::{self, bytes};
+use crate::rows::{CandidateRow, Explained, Headroom, Move, Planned, Supposed};
 
 /// For an answer; no question waits for other nodes.
 const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
@@ -33,119 +32,104 @@ pub(super) fn plan(client: &Client, args: &Plan) -> Done {
         pulls: project.pulls,
     };
     let answer: Value = client.post(&after("plan", args.listing.at_least), &body, WITHIN)?;
-    if args.listing.json {
-        render::json(&answer)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    for warning in answer.get("warnings").map_or(&[][..], list) {
-        eprintln!("warning: {}", warning.as_str().unwrap_or_default());
-    }
-    changes(&answer)?;
-    render::print_line(&sums(&answer))?;
-    headroom(&answer)
+    show(&answer, &args.listing, |planned: Planned| {
+        planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        print_changes(&planned.changes)?;
+        render::print_line(&sums(&planned))?;
+        print_headroom(&planned.headroom)
+    })
 }
 
 /// How many replicas would run on as they are, also for want of room, and how many would wait.
-fn sums(planned: &Value) -> String {
-    let stay = planned.get("changes").map_or(&[][..], list).iter().filter(|row| row["action"] == "stay").count() as u64;
-    let waiting = number(planned, "waiting").saturating_sub(stay);
-    format!("{} stay as they are, {waiting} would wait", number(planned, "keep") + stay)
+fn sums(planned: &Planned) -> String {
+    let stay = planned.changes.iter().filter(|row| row.action == "stay").count() as u64;
+    format!("{} stay as they are, {} would wait", planned.keep + stay, planned.waiting.saturating_sub(stay))
 }
 
 pub(super) fn whatif(client: &Client, args: &Whatif) -> Done {
     let body = WhatIfBody { changes: supposed(args)? };
     let answer: Value = client.post(&after("whatif", args.listing.at_least), &body, WITHIN)?;
-    if args.listing.json {
-        render::json(&answer)?;
-        return Ok(ExitCode::SUCCESS);
+    show(&answer, &args.listing, print_supposed)
+}
+
+fn print_supposed(answer: Supposed) -> Result<(), Failure> {
+    print_changes(&answer.changes)?;
+    render::print_line(&format!("{} would move or start, {} would find no place", answer.moves, answer.unplaceable))?;
+    if !answer.names_empty.is_empty() {
+        render::print_line(&format!("without an answer meanwhile: {}", answer.names_empty.join(",")))?;
     }
-    changes(&answer)?;
-    let (moves, lost) = (number(&answer, "moves"), number(&answer, "unplaceable"));
-    render::print_line(&format!("{moves} would move or start, {lost} would find no place"))?;
-    if !answer.get("names_empty").map_or(&[][..], list).is_empty() {
-        render::print_line(&format!("without an answer meanwhile: {}", text(&answer, "names_empty")))?;
+    if !answer.names_change.is_empty() {
+        render::print_line(&format!("names that would answer otherwise: {}", answer.names_change.join(",")))?;
     }
-    if !answer.get("names_change").map_or(&[][..], list).is_empty() {
-        render::print_line(&format!("names that would answer otherwise: {}", text(&answer, "names_change")))?;
-    }
-    headroom(&answer)
+    print_headroom(&answer.headroom)
 }
 
 pub(super) fn explain(client: &Client, args: &Explain) -> Done {
-    let answer = rows(client, &format!("explain?replica={}", percent(&args.replica)), &args.listing)?;
-    if args.listing.json {
-        render::json(&answer)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    render::print_line(&format!("{}: {}", text(&answer, "replica"), text(&answer, "asks").replace(',', ", ")))?;
-    if let Some(waits) = answer["waits"].as_str() {
+    let answer = fetch(client, &format!("explain?replica={}", percent(&args.replica)), &args.listing)?;
+    show(&answer, &args.listing, |answer: Explained| {
+        print_explained(&answer)?;
+        super::last_lines::show_replica(client, answer.replica);
+        Ok(())
+    })
+}
+
+fn print_explained(answer: &Explained) -> Result<(), Failure> {
+    render::print_line(&format!("{}: {}", answer.replica, cell(&answer.asks.join(", "))))?;
+    if let Some(waits) = &answer.waits {
         render::print_line(&format!("the revision in force {waits}"))?;
     }
-    let taken = &answer["taken"];
-    if taken.is_object() {
-        let (by, from) = (text(taken, "by"), text(taken, "from"));
-        let (full, mean) = (number(taken, "full_pct"), number(taken, "mean_pct"));
+    if let Some(taken) = &answer.taken {
         render::print_line(&format!(
-            "{by} came and took it from {from} for its share: it was {full} % full, nodes that suit {mean} % in the mean"
+            "{} came and took it from {} for its share: it was {} % full, nodes that suit {} % in the mean",
+            taken.by, taken.from, taken.full_pct, taken.mean_pct
         ))?;
     }
-    let ranks = ranks(&answer);
+    // A rank is a hash. The table shows its position among all ranks, from 0 like the places.
+    let mut ranks: Vec<u64> = answer.nodes.iter().filter_map(|row| row.rank).collect();
+    ranks.sort_unstable();
     let mut table = Table::new(&["PLACE", "RANK", "NODE", "HERE", "CPU LEFT", "MEMORY LEFT", "WHY"]);
-    for row in answer.get("nodes").map_or(&[][..], list) {
+    for row in &answer.nodes {
         table.row(vec![
-            text(row, "place"),
-            row["rank"]
-                .as_u64()
-                .and_then(|rank| ranks.binary_search(&rank).ok())
-                .map_or_else(String::new, |n| n.to_string()),
-            text(row, "node"),
-            if row["here"] == true { "*".to_owned() } else { String::new() },
-            format!("{:.1}", number(row, "cpu_left_milli") as f64 / 1_000.0),
-            bytes(number(row, "memory_left_bytes")),
+            row.place.map_or_else(|| cell(""), |place| place.to_string()),
+            row.rank.and_then(|rank| ranks.binary_search(&rank).ok()).map_or_else(String::new, |n| n.to_string()),
+            cell(&row.node),
+            if row.here { "*".to_owned() } else { String::new() },
+            format!("{:.1}", row.cpu_left_milli as f64 / 1_000.0),
+            bytes(row.memory_left_bytes),
             why(row),
         ]);
     }
-    table.print("there is no node")?;
-    super::last_lines::show_replica(client, text(&answer, "replica"));
-    Ok(ExitCode::SUCCESS)
-}
-
-/// The ranks of all nodes in order: people count, from 0 as the places do.
-fn ranks(answer: &Value) -> Vec<u64> {
-    let rows = answer.get("nodes").map_or(&[][..], list);
-    let mut ranks: Vec<u64> = rows.iter().filter_map(|row| row["rank"].as_u64()).collect();
-    ranks.sort_unstable();
-    ranks
+    table.print("there is no node")
 }
 
 /// What a node has to show, or what keeps it off.
-fn why(row: &Value) -> String {
-    if let Some(refused) = row["refused"].as_str() {
-        return refused.to_owned();
+fn why(row: &CandidateRow) -> String {
+    if let Some(refused) = &row.refused {
+        return refused.clone();
     }
-    let Some(score) = row["score"].as_object() else { return "behind by rank".to_owned() };
+    let Some(score) = &row.score else { return "behind by rank".to_owned() };
     let parts = score.iter().filter(|(_, value)| value.as_i64() != Some(0));
     let parts: Vec<String> = parts.map(|(key, value)| format!("{key} {value}")).collect();
     format!("score: {}", parts.join(", "))
 }
 
-fn changes(answer: &Value) -> Result<(), Failure> {
+fn print_changes(changes: &[Move]) -> Result<(), Failure> {
     let mut table = Table::new(&["ACTION", "REPLICA", "FROM", "TO", "WHY"]);
-    for row in answer.get("changes").map_or(&[][..], list) {
-        table.row(["action", "replica", "from", "to", "why"].map(|key| text(row, key)).to_vec());
+    for row in changes {
+        table.row(vec![
+            cell(&row.action),
+            cell(&row.replica),
+            cell(&row.from),
+            cell(&row.to),
+            cell(&row.why.join(",")),
+        ]);
     }
     table.print("nothing would change")
 }
 
-fn headroom(answer: &Value) -> Done {
-    let left = &answer["headroom"];
-    render::print_line(&format!(
-        "left then: {:.1} cpus, {} of memory on {} nodes",
-        number(left, "cpu_milli") as f64 / 1_000.0,
-        bytes(number(left, "memory_bytes")),
-        number(left, "nodes")
-    ))?;
-    Ok(ExitCode::SUCCESS)
+fn print_headroom(left: &Headroom) -> Result<(), Failure> {
+    let (cpus, memory) = (left.cpu_milli as f64 / 1_000.0, bytes(left.memory_bytes));
+    render::print_line(&format!("left then: {cpus:.1} cpus, {memory} of memory on {} nodes", left.nodes))
 }
 
 /// The changes that were typed.
@@ -172,11 +156,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::rows::FromJson as _;
 
     #[test]
     fn what_stays_for_want_of_room_does_not_wait() {
         let changes = json!([{"action": "stay"}, {"action": "stay"}, {"action": "wait"}, {"action": "start"}]);
         let planned = json!({"keep": 1, "waiting": 3, "changes": changes});
-        assert_eq!(sums(&planned), "3 stay as they are, 1 would wait");
+        assert_eq!(sums(&Planned::from_json(&planned)), "3 stay as they are, 1 would wait");
     }
 }

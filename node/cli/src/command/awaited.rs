@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use dunlin_agent::api::types::WrittenBody;
 use dunlin_compose::Project;
 use dunlin_gossip::model::{FailureAction, ServiceName};
-use serde_json::Value;
 
-use super::listing::{after, number, text};
+use super::listing::after;
 use super::output::patiently;
 use super::rollout;
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
+use crate::render::table::cell;
+use crate::rows::{RolloutRow, ServiceRow, StackRow};
 
 /// Pause between two looks while waiting.
 const LOOK: Duration = Duration::from_millis(50);
@@ -53,11 +54,11 @@ impl Awaited {
     /// # Errors
     /// The agent does not say for how long their failures count.
     pub(super) fn restarted(client: &Client, hlc: u64, services: &[String]) -> Result<Vec<Self>, Failure> {
-        let rollouts = by_service(client, "rollouts", hlc)?;
+        let rollouts = fetch_rollouts(client, hlc)?;
         let mut stacks: BTreeMap<&str, BTreeMap<String, Duration>> = BTreeMap::new();
         for service in services {
             let stack = service.split_once('/').map_or("", |(stack, _)| stack);
-            let monitor = rollouts.get(service).map_or(0, |row| number(row, "monitor_ms"));
+            let monitor = rollouts.get(service).map_or(0, |row| row.monitor_ms);
             stacks.entry(stack).or_default().insert(service.clone(), Duration::from_millis(monitor));
         }
         Ok(stacks.into_iter().map(|(stack, services)| Self { stack: stack.to_owned(), services }).collect())
@@ -111,7 +112,9 @@ impl Awaited {
             return Ok((vec![Open { text, see: "ps" }], Duration::ZERO));
         }
         let hlc = written.hlc;
-        let (services, rollouts) = (by_service(client, "services", hlc)?, by_service(client, "rollouts", hlc)?);
+        let services: Vec<ServiceRow> = patiently(client, &after("services", Some(hlc)))?;
+        let services: BTreeMap<&String, &ServiceRow> = services.iter().map(|row| (&row.service, row)).collect();
+        let rollouts = fetch_rollouts(client, hlc)?;
         let (mut open, mut longest) = (Vec::new(), Duration::ZERO);
         for (service, monitor) in &self.services {
             // An agent of an older build does not say which revisions it wrote.
@@ -138,29 +141,28 @@ impl Awaited {
     }
 }
 
-/// The rows of a listing by their services, from a node that holds this write.
-fn by_service(client: &Client, listing: &str, hlc: u64) -> Result<BTreeMap<String, Value>, Failure> {
-    let rows: Vec<Value> = patiently(client, &after(listing, Some(hlc)))?;
-    Ok(rows.into_iter().map(|row| (text(&row, "service"), row)).collect())
+/// Fetches the rollouts by service, once the agent holds the write with stamp `hlc`.
+fn fetch_rollouts(client: &Client, hlc: u64) -> Result<BTreeMap<String, RolloutRow>, Failure> {
+    let rows: Vec<RolloutRow> = patiently(client, &after("rollouts", Some(hlc)))?;
+    Ok(rows.into_iter().map(|row| (row.service.clone(), row)).collect())
 }
 
 /// True if a service is wanted at the revision that the write with stamp `hlc` gave it. False if that is yet to come.
 ///
 /// # Errors
 /// A later write has replaced or removed the service.
-fn check_revision(service: &str, revision: &str, hlc: u64, rollout: Option<&Value>) -> Result<bool, Failure> {
+fn check_revision(service: &str, revision: &str, hlc: u64, rollout: Option<&RolloutRow>) -> Result<bool, Failure> {
     let remedy = "dunlin conflicts shows concurrent writes; deploy again if this version should run";
     let Some(rollout) = rollout else {
         let what = format!("{service} was overtaken: another deploy or `dunlin rm` has removed it");
         return Err(Failure::new(Kind::Failed, what, remedy));
     };
-    let (asked, written) = (text(rollout, "asked"), &rollout["written"]);
-    if asked == revision || number(written, "hlc") < hlc {
+    let asked = &rollout.asked;
+    let Some(written) = rollout.written.as_ref().filter(|written| asked != revision && written.hlc >= hlc) else {
         return Ok(asked == revision);
-    }
-    let author = written["author"].as_str().filter(|author| !author.is_empty());
-    let (by, node) = (author.map(|author| format!(" by {author}")).unwrap_or_default(), text(written, "node"));
-    let what = format!("{service} was overtaken by revision {asked}, written{by} on {node}");
+    };
+    let by = if written.author.is_empty() { String::new() } else { format!(" by {}", written.author) };
+    let what = format!("{service} was overtaken by revision {asked}, written{by} on {}", written.node);
     Err(Failure::new(Kind::Failed, what, remedy))
 }
 
@@ -168,8 +170,8 @@ fn check_revision(service: &str, revision: &str, hlc: u64, rollout: Option<&Valu
 ///
 /// # Errors
 /// It has failed, or went back to what it was.
-fn still_open(row: &Value, rollout: &Value) -> Result<Option<Open>, Failure> {
-    match text(row, "kind").as_str() {
+fn still_open(row: &ServiceRow, rollout: &RolloutRow) -> Result<Option<Open>, Failure> {
+    match row.kind.as_str() {
         // Its runs come by themselves.
         "cron" => Ok(None),
         "job" | "global-job" => unfinished(row),
@@ -178,9 +180,9 @@ fn still_open(row: &Value, rollout: &Value) -> Result<Option<Open>, Failure> {
 }
 
 /// What is waited for of a job.
-fn unfinished(row: &Value) -> Result<Option<Open>, Failure> {
-    let (service, state) = (text(row, "service"), text(row, "state"));
-    let [wanted, done, failed] = ["replicas_wanted", "succeeded", "failed"].map(|key| number(row, key));
+fn unfinished(row: &ServiceRow) -> Result<Option<Open>, Failure> {
+    let (service, state) = (&row.service, &row.state);
+    let (wanted, done, failed) = (row.replicas_wanted, row.succeeded, row.failed);
     if state == "failed" {
         let what = format!("{service} has failed: {failed} of {wanted} for good, {done} finished");
         let remedy = format!("dunlin ps and dunlin logs {service} say why; the same deploy again tries it again");
@@ -190,19 +192,19 @@ fn unfinished(row: &Value) -> Result<Option<Open>, Failure> {
 }
 
 /// What is waited for of a service that goes on running. Old replicas that are ready beside the new ones say nothing.
-fn unready(rollout: &Value) -> Result<Option<Open>, Failure> {
-    let (service, detail) = (text(rollout, "service"), text(rollout, "detail"));
+fn unready(rollout: &RolloutRow) -> Result<Option<Open>, Failure> {
+    let service = &rollout.service;
     if rollout::has_failed(rollout) {
-        let what = format!("{service} {}: {detail}", text(rollout, "state"));
+        let what = format!("{service} {}: {}", rollout.state, cell(&rollout.detail));
         return Err(Failure::new(Kind::Failed, what, format!("dunlin rollout status {service}")));
     }
     // A pause by hand holds up nothing that is done.
-    if number(rollout, "updated") >= number(rollout, "replicas") {
+    if rollout.updated >= rollout.replicas {
         return Ok(None);
     }
     let text = rollout::line(rollout);
-    Ok(Some(match detail.as_str() {
-        "-" => Open { text, see: "ps" },
+    Ok(Some(match rollout.detail.as_str() {
+        "" => Open { text, see: "ps" },
         why => Open { text: format!("{text} ({why})"), see: "rollout status" },
     }))
 }
@@ -212,25 +214,28 @@ fn unready(rollout: &Value) -> Result<Option<Open>, Failure> {
 /// # Errors
 /// It will not go on by itself.
 fn wave(client: &Client, stack: &str) -> Result<Option<String>, Failure> {
-    let rows: Vec<Value> = patiently(client, "stacks")?;
-    let Some(of_stack) = rows.iter().find(|row| row["stack"] == stack) else { return Ok(None) };
-    let wave = &of_stack["wave"];
-    if wave.is_null() {
+    let rows: Vec<StackRow> = patiently(client, "stacks")?;
+    let Some(row) = rows.into_iter().find(|row| row.stack == stack) else { return Ok(None) };
+    let Some(wave) = row.wave else {
         // Another node has ended it, and wrote the deploy for all.
-        return Ok((of_stack["in_force"] == false).then(|| format!("the rest of stack {stack}")));
+        return Ok((!row.in_force).then(|| format!("the rest of stack {stack}")));
+    };
+    if wave.stays {
+        return Err(Failure::new(
+            Kind::Failed,
+            wave.text,
+            "deploy the corrected file, or this one at once with --activate",
+        ));
     }
-    let how = text(wave, "text");
-    if wave["stays"] == true {
-        return Err(Failure::new(Kind::Failed, how, "deploy the corrected file, or this one at once with --activate"));
-    }
-    Ok(Some(how))
+    Ok(Some(wave.text))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::rows::FromJson as _;
 
     /// What is waited for, and whom to ask why; or what has failed.
     fn told(open: Result<Option<Open>, Failure>) -> Result<Option<(String, &'static str)>, String> {
@@ -240,7 +245,7 @@ mod tests {
     #[test]
     fn wait_fails_only_once_a_later_write_replaces_or_removes_the_revision() {
         let check = |asked: &str, written: Value| {
-            let rollout = json!({"asked": asked, "written": written});
+            let rollout = RolloutRow::from_json(&json!({"asked": asked, "written": written}));
             check_revision("s/w", "ours", 7, Some(&rollout)).map_err(|failure| failure.what().to_owned())
         };
         let by_bob = |hlc: u64| json!({"hlc": hlc, "author": "bob", "node": "n2"});
@@ -259,7 +264,7 @@ mod tests {
                 "service": "s/j", "kind": kind, "state": state,
                 "replicas_wanted": 3, "succeeded": 2, "failed": 1,
             });
-            told(still_open(&row, &Value::Null))
+            told(still_open(&ServiceRow::from_json(&row), &RolloutRow::default()))
         };
         assert_eq!(open("job", "running"), Ok(Some(("s/j 2/3 finished".to_owned(), "ps"))));
         assert_eq!(open("global-job", "complete"), Ok(None));
@@ -272,7 +277,8 @@ mod tests {
         let open = |state: &str, updated: u32, detail: &str| {
             let rollout =
                 json!({"service": "s/w", "state": state, "updated": updated, "replicas": 2, "detail": detail});
-            told(still_open(&json!({"service": "s/w", "kind": "service", "ready": 2, "updated": 2}), &rollout))
+            let row = json!({"service": "s/w", "kind": "service", "ready": 2, "updated": 2});
+            told(still_open(&ServiceRow::from_json(&row), &RolloutRow::from_json(&rollout)))
         };
         // Two are ready and two are new, but only one is both.
         assert_eq!(open("updating", 1, ""), Ok(Some(("s/w updating 1/2".to_owned(), "ps"))));

@@ -13,16 +13,17 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{About, Instance, NameChange};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::MissedTickBehavior;
 
 use super::Done;
-use super::listing::{after, list, rows, text};
+use super::listing::{after, fetch, show};
 use crate::args::{BenchServer, Dns, DnsQuery, Listing};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
 use crate::render;
-use crate::render::table::Table;
+use crate::render::table::{Table, cell, yes_no};
+use crate::rows::ResolvedName;
 
 pub(super) fn run(client: &Client, args: &Dns) -> Done {
     match args {
@@ -33,43 +34,34 @@ pub(super) fn run(client: &Client, args: &Dns) -> Done {
 }
 
 fn query(client: &Client, args: &DnsQuery) -> Done {
-    let answer = rows(client, &format!("dns?name={}", percent(&args.name)), &args.listing)?;
-    if args.listing.json {
-        render::json(&answer)?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    let records = list(&answer["records"]);
-    let standing = match (text(&answer, "standing").as_str(), records.is_empty()) {
+    let answer = fetch(client, &format!("dns?name={}", percent(&args.name)), &args.listing)?;
+    show(&answer, &args.listing, print_resolved)
+}
+
+fn print_resolved(answer: ResolvedName) -> Result<(), Failure> {
+    let standing = match (answer.standing.as_str(), answer.records.is_empty()) {
         ("exists", true) => "exists, without records (NODATA)",
         ("exists", false) => "exists",
         ("nothing", _) => "does not exist (NXDOMAIN)",
         ("forwarded", _) => "lies outside the zone: asked of those of --dns-forward, else of this host's own resolvers",
         _ => "lies outside the zone: REFUSED; `dunlin agent --dns-forward ADDR` would forward it",
     };
-    render::print_line(&format!("{} {standing}", text(&answer, "name")))?;
-    for record in records {
-        render::print_line(record.as_str().unwrap_or_default())?;
-    }
-    if answer["service"].is_null() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    render::print_line(&format!("\nallocations of {}:", text(&answer, "service")))?;
+    render::print_line(&format!("{} {standing}", answer.name))?;
+    answer.records.iter().try_for_each(|record| render::print_line(record))?;
+    let Some(service) = &answer.service else { return Ok(()) };
+    render::print_line(&format!("\nallocations of {service}:"))?;
     let mut table = Table::new(&["REPLICA", "NODE", "ADDRESS", "PORTS", "ANSWERED", "WHY NOT"]);
-    for row in list(&answer["instances"]) {
-        let address = row["address"].as_str().unwrap_or("-").to_owned();
-        let answered = if row["answered"] == true { "yes" } else { "no" };
-        let ports: Vec<&str> = list(&row["ports"]).iter().filter_map(Value::as_str).collect();
+    for row in &answer.instances {
         table.row(vec![
-            text(row, "replica"),
-            text(row, "node"),
-            address,
-            ports.join(","),
-            answered.to_owned(),
-            text(row, "why_not"),
+            cell(&row.replica),
+            cell(&row.node),
+            cell(&row.address),
+            row.ports.join(","),
+            yes_no(row.answered),
+            cell(&row.why_not),
         ]);
     }
-    table.print("there are none: `dunlin ps` tells what waits, and why")?;
-    Ok(ExitCode::SUCCESS)
+    table.print("there are none: `dunlin ps` tells what waits, and why")
 }
 
 fn export(client: &Client, listing: &Listing) -> Done {

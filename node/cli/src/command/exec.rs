@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use dunlin_agent::api::session::{ExecBody, Frame};
-use serde_json::Value;
 
 use super::Done;
-use super::listing::{matches, text};
+use super::listing::matches;
 use super::logs::{note, without_replicas};
 use super::run::typed_variable;
 use crate::args::Exec;
@@ -18,6 +17,7 @@ use crate::client::{Client, Speaking};
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::terminal::{self, Raw};
+use crate::rows::AllocationRow;
 
 /// Read of standard input at a time.
 const PIECE: usize = 16 * 1024;
@@ -65,22 +65,22 @@ pub(super) fn run(client: &Client, args: &Exec) -> Done {
 
 /// The id of the allocation that is meant. Of a service with several replicas one is taken, and it is said which.
 fn chosen(client: &Client, what: &str) -> Result<String, Failure> {
-    let rows: Vec<Value> = client.get("allocations")?;
-    let meant: Vec<&Value> = rows.iter().filter(|row| matches(&text(row, "replica"), what)).collect();
-    let all = |key: &str| meant.iter().map(|row| text(row, key)).collect::<BTreeSet<String>>();
-    let (services, replicas) = (all("service"), all("replica"));
+    let rows: Vec<AllocationRow> = client.get("allocations")?;
+    let meant: Vec<&AllocationRow> = rows.iter().filter(|row| matches(&row.replica, what)).collect();
+    let services: BTreeSet<&str> = meant.iter().map(|row| row.service.as_str()).collect();
+    let replicas: BTreeSet<&str> = meant.iter().map(|row| row.replica.as_str()).collect();
     if services.len() > 1 {
         let names = Vec::from_iter(services).join(" or ");
         return Err(Failure::usage(format!("{what} could be {names}"), "write the service with its stack"));
     }
-    let runs = |row: &&&Value| matches!(text(row, "phase").as_str(), "running" | "healthy" | "unhealthy");
+    let runs = |row: &&&AllocationRow| matches!(row.phase.as_str(), "running" | "healthy" | "unhealthy");
     // The first that is ready, else the first.
-    match meant.iter().filter(runs).min_by_key(|row| row["ready"] != true) {
+    match meant.iter().filter(runs).min_by_key(|row| !row.ready) {
         Some(row) => {
             if replicas.len() > 1 {
-                note(&format!("{what} has {} replicas; this is {}", replicas.len(), text(row, "replica")));
+                note(&format!("{what} has {} replicas; this is {}", replicas.len(), row.replica));
             }
-            Ok(text(row, "id"))
+            Ok(row.id.clone())
         }
         None if meant.is_empty() => Err(without_replicas(client, what, None)?),
         None => {

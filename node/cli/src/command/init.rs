@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_agent::identity::setup;
 use dunlin_agent::{host, settings};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Done;
 use super::agent::refused;
@@ -16,11 +16,11 @@ use crate::failure::Failure;
 use crate::render;
 
 /// The document of `--json`. Its token is a secret; it is shown this once because the operator asked for it.
-#[derive(Serialize)]
-struct InitDocument {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct InitDocument {
     cluster: String,
     node: String,
-    token: String,
+    pub(crate) token: String,
     join: String,
 }
 

@@ -7,11 +7,9 @@ use std::io::Read as _;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
-use super::listing::{list, number, text};
 use super::logs::note;
 use crate::client::{Client, percent};
+use crate::rows::{AllocationRow, FailureRow, PastAllocationRow, RolloutRow};
 
 /// Lines that are shown of a replica.
 const LINES: usize = 5;
@@ -24,77 +22,99 @@ const MAX_BYTES: u64 = 64 * 1024;
 /// How long a command waits for all of them: the node or its engine may hang.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// An allocation whose output is shown.
+struct Source {
+    id: String,
+    replica: String,
+    node: String,
+}
+
+impl Source {
+    fn of_current(row: &AllocationRow) -> Self {
+        Self { id: row.id.clone(), replica: row.replica.clone(), node: row.node.clone() }
+    }
+
+    fn of_past(row: &PastAllocationRow) -> Self {
+        Self { id: row.id.clone(), replica: row.replica.clone(), node: row.node.clone() }
+    }
+}
+
 /// Shows the failing ones among these rows of `ps`.
-pub(super) fn show_allocations(client: &Client, rows: &[Value]) {
-    let rows: Vec<Value> = rows.iter().filter(|row| is_failing(row) || is_waiting(row)).cloned().collect();
+pub(super) fn show_allocations(client: &Client, mut rows: Vec<AllocationRow>) {
+    rows.retain(|row| is_failing(row) || is_waiting(row));
     if !rows.is_empty() {
-        show(client, move |client| find_failed(client, rows));
+        show(client, move |client| find_failed(client, &rows));
     }
 }
 
 /// Shows a replica if it is failing.
 pub(super) fn show_replica(client: &Client, replica: String) {
     show(client, move |client| {
-        find_failed(client, get(client, "allocations").into_iter().filter(|row| row["replica"] == replica).collect())
+        let mut rows = fetch_current(client);
+        rows.retain(|row| row.replica == replica);
+        find_failed(client, &rows)
     });
 }
 
 /// Shows the replicas that failed these rollouts, or hold them up.
-pub(super) fn show_rollouts(client: &Client, rollouts: &[Value]) {
-    let is_open = |row: &&Value| row["state"] != "done" || !list(&row["failures"]).is_empty();
-    let rollouts: Vec<Value> = rollouts.iter().filter(is_open).cloned().collect();
+pub(super) fn show_rollouts(client: &Client, mut rollouts: Vec<RolloutRow>) {
+    rollouts.retain(|row| row.state != "done" || !row.failures.is_empty());
     if rollouts.is_empty() {
         return;
     }
     show(client, move |client| {
-        let (mut current, past) = (get(client, "allocations"), get(client, "allocations/past"));
-        current.retain(|row| rollouts.iter().any(|rollout| rollout["service"] == row["service"]));
-        let failures = rollouts.iter().flat_map(|rollout| list(&rollout["failures"]));
-        let ran = |failure: &Value| {
-            let mut all = current.iter().chain(&past);
-            all.find(|row| is_same_version(row, failure) && row["node"] == failure["node"]).cloned()
+        let (mut current, past) = (fetch_current(client), fetch_past(client));
+        current.retain(|row| rollouts.iter().any(|rollout| rollout.service == row.service));
+        let find = |failure: &FailureRow| {
+            let wanted = (&failure.replica, &failure.revision, &failure.node);
+            let running = current.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
+            let ended = past.iter().find(|row| (&row.replica, &row.revision, &row.node) == wanted);
+            running.map(Source::of_current).or_else(|| ended.map(Source::of_past))
         };
-        failures.filter_map(ran).chain(current.iter().filter(|row| is_failing(row)).cloned()).collect()
+        let failed = rollouts.iter().flat_map(|rollout| &rollout.failures).filter_map(find);
+        failed.chain(current.iter().filter(|row| is_failing(row)).map(Source::of_current)).collect()
     });
 }
 
-fn get(client: &Client, path: &str) -> Vec<Value> {
-    client.get(path).unwrap_or_default()
+fn fetch_current(client: &Client) -> Vec<AllocationRow> {
+    client.get("allocations").unwrap_or_default()
 }
 
-fn is_failing(row: &Value) -> bool {
-    match text(row, "phase").as_str() {
+fn fetch_past(client: &Client) -> Vec<PastAllocationRow> {
+    client.get("allocations/past").unwrap_or_default()
+}
+
+fn is_failing(row: &AllocationRow) -> bool {
+    match row.phase.as_str() {
         "failed" | "unhealthy" => true,
-        "pending" | "starting" | "running" => row["ready"] == false && number(row, "restarts") > 0,
+        "pending" | "starting" | "running" => !row.ready && row.restarts > 0,
         _ => false,
     }
 }
 
-fn is_waiting(row: &Value) -> bool {
-    row["phase"] == "waiting"
-}
-
-fn is_same_version(a: &Value, b: &Value) -> bool {
-    a["replica"] == b["replica"] && a["revision"] == b["revision"]
+fn is_waiting(row: &AllocationRow) -> bool {
+    row.phase == "waiting"
 }
 
 /// The failing rows, and for a waiting replica the allocation that its node gave up after crashes.
-fn find_failed(client: &Client, rows: Vec<Value>) -> Vec<Value> {
-    let past = if rows.iter().any(is_waiting) { get(client, "allocations/past") } else { Vec::new() };
-    let failed = |row: Value| match is_waiting(&row) {
-        true => past.iter().find(|old| is_same_version(old, &row)).filter(|old| number(old, "restarts") > 0).cloned(),
-        false => is_failing(&row).then_some(row),
+fn find_failed(client: &Client, rows: &[AllocationRow]) -> Vec<Source> {
+    let past = if rows.iter().any(is_waiting) { fetch_past(client) } else { Vec::new() };
+    let failed = |row: &AllocationRow| {
+        if !is_waiting(row) {
+            return is_failing(row).then(|| Source::of_current(row));
+        }
+        let last = past.iter().find(|old| old.replica == row.replica && old.revision == row.revision)?;
+        (last.restarts > 0).then(|| Source::of_past(last))
     };
-    rows.into_iter().filter_map(failed).collect()
+    rows.iter().filter_map(failed).collect()
 }
 
 /// Prints the last lines of the allocations that `find` returns. A thread does the asking, and ends with the process.
-fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Value> + Send + 'static) {
+fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Source> + Send + 'static) {
     let (client, (to, excerpts)) = (client.clone(), mpsc::channel());
     std::thread::spawn(move || {
         let mut services = BTreeSet::new();
-        let is_first =
-            |row: &Value| services.insert(text(row, "replica").rsplit_once('.').map(|(it, _)| it.to_owned()));
+        let is_first = |row: &Source| services.insert(row.replica.rsplit_once('.').map(|(it, _)| it.to_owned()));
         let rows = find(&client).into_iter().filter(is_first).take(SERVICES);
         rows.filter_map(|row| read_excerpt(&client, &row)).try_for_each(|excerpt| to.send(excerpt))
     });
@@ -104,9 +124,8 @@ fn show(client: &Client, find: impl FnOnce(&Client) -> Vec<Value> + Send + 'stat
     }
 }
 
-fn read_excerpt(client: &Client, row: &Value) -> Option<String> {
-    let (replica, node, id) = (text(row, "replica"), text(row, "node"), text(row, "id"));
-    let stream = client.stream(&format!("logs?replica={}&allocation={id}&tail={LINES}", percent(&replica))).ok()?;
+fn read_excerpt(client: &Client, Source { id, replica, node }: &Source) -> Option<String> {
+    let stream = client.stream(&format!("logs?replica={}&allocation={id}&tail={LINES}", percent(replica))).ok()?;
     let mut output = Vec::new();
     stream.take(MAX_BYTES).read_to_end(&mut output).ok()?;
     (!output.is_empty()).then(|| format!("last output of {replica} on {node}:{}", indent(&output)))

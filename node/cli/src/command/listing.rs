@@ -3,16 +3,30 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
+use dunlin_core::text::cpus;
 use serde_json::Value;
 
 use super::Done;
 use crate::args::{Listing, Ps};
 use crate::client::Client;
-use crate::render::table::Table;
+use crate::failure::Failure;
+use crate::render::table::{Table, cell, short_id, yes_no};
 use crate::render::{self, age, bytes};
+use crate::rows::{self, AllocationRow, FromJson, NodeRow, PeerRow, ServiceRow, StackRow};
 
-pub(super) fn rows(client: &Client, path: &str, listing: &Listing) -> Result<Value, crate::failure::Failure> {
+/// Fetches a document, once the agent holds the write that `--at-least` names.
+pub(super) fn fetch(client: &Client, path: &str, listing: &Listing) -> Result<Value, Failure> {
     client.get(&after(path, listing.at_least))
+}
+
+/// Prints a document as it is for `--json`. Otherwise reads its rows and passes them to `print`.
+pub(super) fn show<T: FromJson>(
+    document: &Value,
+    listing: &Listing,
+    print: impl FnOnce(T) -> Result<(), Failure>,
+) -> Done {
+    if listing.json { render::json(document) } else { print(T::from_json(document)) }?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A path whose answer waits for the write that is named.
@@ -21,191 +35,151 @@ pub(super) fn after(path: &str, at_least: Option<u64>) -> String {
     at_least.map_or_else(|| path.to_owned(), |hlc| format!("{path}{sign}at_least={hlc}"))
 }
 
-pub(super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// A field as text; `-` when it is absent or empty.
-pub(super) fn text(row: &Value, key: &str) -> String {
-    match row.get(key) {
-        Some(Value::String(text)) if !text.is_empty() => text.clone(),
-        Some(Value::Number(n)) => n.to_string(),
-        Some(Value::Bool(b)) => if *b { "yes" } else { "no" }.to_owned(),
-        Some(Value::Array(items)) if !items.is_empty() => {
-            items.iter().map(|i| i.as_str().map_or_else(|| i.to_string(), str::to_owned)).collect::<Vec<_>>().join(",")
-        }
-        _ => "-".to_owned(),
-    }
-}
-
-/// A list of names, which may take several lines.
-pub(super) fn names(row: &Value, key: &str) -> String {
-    text(row, key).replace(',', ", ")
-}
-
-pub(super) fn number(row: &Value, key: &str) -> u64 {
-    row.get(key).and_then(Value::as_u64).unwrap_or(0)
-}
-
 pub(super) fn nodes(client: &Client, args: &Listing) -> Done {
-    let value = rows(client, "nodes", args)?;
-    if args.json {
-        render::json(&value)?;
-        return Ok(ExitCode::SUCCESS);
-    }
+    show(&fetch(client, "nodes", args)?, args, print_nodes)
+}
+
+fn print_nodes(rows: Vec<NodeRow>) -> Result<(), Failure> {
     let head = ["NAME", "STATE", "ADDRESS", "ZONE", "CPU", "MEMORY", "ALLOCS", "ID"];
     let mut table = Table::new(&head).spare(&["ZONE", "ALLOCS", "ADDRESS", "ID"]);
-    for row in list(&value) {
-        let me = if row.get("me").and_then(Value::as_bool) == Some(true) { " (this)" } else { "" };
-        let cpu = |key: &str| format!("{}.{}", number(row, key) / 1_000, number(row, key) % 1_000 / 100);
+    let tenths = |milli: u64| format!("{}.{}", milli / 1_000, milli % 1_000 / 100);
+    for row in &rows {
         table.row(vec![
-            format!("{}{me}", text(row, "name")),
+            format!("{}{}", cell(&row.name), if row.me { " (this)" } else { "" }),
             state(row),
-            text(row, "address"),
-            text(row, "zone"),
-            format!("{}/{}", cpu("cpu_reserved_milli"), cpu("cpu_milli")),
-            format!("{}/{}", bytes(number(row, "memory_reserved_bytes")), bytes(number(row, "memory_bytes"))),
-            text(row, "allocations"),
-            text(row, "id").chars().take(8).collect(),
+            cell(&row.address),
+            cell(&row.zone),
+            format!("{}/{}", tenths(row.cpu_reserved_milli), tenths(row.cpu_milli)),
+            format!("{}/{}", bytes(row.memory_reserved_bytes), bytes(row.memory_bytes)),
+            row.allocations.to_string(),
+            short_id(&row.id),
         ]);
     }
-    table.print("no nodes")?;
-    Ok(ExitCode::SUCCESS)
+    table.print("no nodes")
 }
 
 /// A node's state, and what is ordered of it.
-fn state(row: &Value) -> String {
-    let ordered = ["drained", "cordoned"].into_iter().filter(|key| row[*key] == true).map(str::to_owned);
-    let ordered = ordered.chain((row["voter"] == true).then(|| "voter".to_owned()));
-    let taints = list(&row["taints"]).iter().map(|_| "tainted".to_owned()).take(1);
-    std::iter::once(text(row, "state")).chain(ordered).chain(taints).collect::<Vec<_>>().join(",")
+fn state(row: &NodeRow) -> String {
+    let marks = [
+        (row.drained, ",drained"),
+        (row.cordoned, ",cordoned"),
+        (row.voter, ",voter"),
+        (!row.taints.is_empty(), ",tainted"),
+    ];
+    marks.into_iter().filter(|(is_set, _)| *is_set).fold(cell(&row.state), |text, (_, mark)| text + mark)
 }
 
 pub(super) fn services(client: &Client, args: &Listing) -> Done {
-    let value = rows(client, "services", args)?;
-    if args.json {
-        render::json(&value)?;
-        return Ok(ExitCode::SUCCESS);
-    }
+    show(&fetch(client, "services", args)?, args, print_services)
+}
+
+fn print_services(rows: Vec<ServiceRow>) -> Result<(), Failure> {
     let head = ["SERVICE", "KIND", "READY", "UPDATED", "REVISION", "PORTS", "RUNS", "DETAIL"];
     let mut table = Table::new(&head).spare(&["PORTS", "RUNS", "UPDATED", "REVISION"]);
-    for row in list(&value) {
-        let (kind, state) = (text(row, "kind"), text(row, "state"));
-        let none = || "-".to_owned();
-        let (kind, done, updated) = match kind.as_str() {
-            "cron" => (format!("cron, {state}"), "ready", none()),
-            "job" | "global-job" => (format!("{kind}, {state}"), "succeeded", none()),
-            _ => (kind, "ready", text(row, "updated")),
+    for row in &rows {
+        let (kind, done, updated) = match row.kind.as_str() {
+            "cron" => (format!("cron, {}", row.state), row.ready, cell("")),
+            "job" | "global-job" => (format!("{}, {}", row.kind, row.state), row.succeeded, cell("")),
+            kind => (cell(kind), row.ready, row.updated.to_string()),
         };
         table.row(vec![
-            text(row, "service"),
+            cell(&row.service),
             kind,
-            format!("{}/{}", number(row, done), number(row, "replicas_wanted")),
+            format!("{done}/{}", row.replicas_wanted),
             updated,
-            text(row, "revision").chars().take(8).collect(),
-            text(row, "ports"),
-            text(row, "workload"),
+            short_id(&row.revision),
+            cell(&row.ports.join(",")),
+            cell(&row.workload),
             explained(row),
         ]);
     }
-    table.print("no services; deploy some with: dunlin deploy -f compose.yaml")?;
-    Ok(ExitCode::SUCCESS)
+    table.print("no services; deploy some with: dunlin deploy -f compose.yaml")
 }
 
 /// Why replicas of a service wait. Of a cron service also when the next run is due, and how the last ones ended, the
 /// newest first.
-fn explained(row: &Value) -> String {
-    let next = row["next_run_ms"].as_u64().map(|at| format!("next {}", render::clock(at)));
-    let over: Vec<&str> = list(&row["runs"]).iter().filter_map(|run| run["state"].as_str()).collect();
+fn explained(row: &ServiceRow) -> String {
+    let next = row.next_run_ms.map(|at| format!("next {}", render::clock(at)));
+    let over: Vec<&str> = row.runs.iter().map(|run| run.state.as_str()).collect();
     let last = (!over.is_empty()).then(|| format!("last {}", over.join(" ")));
-    let waits = list(&row["waiting"]).iter().filter_map(Value::as_str).map(str::to_owned);
-    let all: Vec<String> = next.into_iter().chain(last).chain(waits).collect();
-    if all.is_empty() { "-".to_owned() } else { all.join("; ") }
+    let all: Vec<String> = next.into_iter().chain(last).chain(row.waiting.iter().cloned()).collect();
+    cell(&all.join("; "))
 }
 
 pub(super) fn stacks(client: &Client, args: &Listing) -> Done {
-    let value = rows(client, "stacks", args)?;
-    if args.json {
-        render::json(&value)?;
-        return Ok(ExitCode::SUCCESS);
-    }
+    show(&fetch(client, "stacks", args)?, args, print_stacks)
+}
+
+fn print_stacks(rows: Vec<StackRow>) -> Result<(), Failure> {
     let mut table = Table::new(&["STACK", "READY", "IN FORCE", "SERVICES"]);
-    for row in list(&value) {
-        let ready = format!("{}/{}", number(row, "ready"), number(row, "replicas_wanted"));
-        table.row(vec![text(row, "stack"), ready, text(row, "in_force"), names(row, "services")]);
+    for row in &rows {
+        let ready = format!("{}/{}", row.ready, row.replicas_wanted);
+        table.row(vec![cell(&row.stack), ready, yes_no(row.in_force), cell(&row.services.join(", "))]);
     }
     table.print("no stacks; deploy one with: dunlin deploy -f compose.yaml")?;
-    for row in list(&value).iter().filter(|row| row["wave"].is_object()) {
-        render::print_line(&text(&row["wave"], "text"))?;
-    }
-    Ok(ExitCode::SUCCESS)
+    rows.iter().filter_map(|row| row.wave.as_ref()).try_for_each(|wave| render::print_line(&wave.text))
 }
 
 pub(super) fn ps(client: &Client, args: &Ps) -> Done {
-    let mut value = rows(client, "allocations", &args.listing)?;
-    if let (false, Value::Array(items)) = (args.all, &mut value) {
-        hide_replaced(items);
+    let mut document = fetch(client, "allocations", &args.listing)?;
+    if !args.all {
+        hide_replaced(&mut document);
     }
-    if let (Some(what), Value::Array(items)) = (&args.what, &mut value) {
-        items.retain(|row| matches(&text(row, "replica"), what));
+    if let Some(what) = &args.what {
+        rows::retain(&mut document, |row: &AllocationRow| matches(&row.replica, what));
     }
-    if args.listing.json {
-        render::json(&value)?;
-        return Ok(ExitCode::SUCCESS);
-    }
+    show(&document, &args.listing, |rows: Vec<AllocationRow>| {
+        print_allocations(&rows, args.what.as_deref())?;
+        super::last_lines::show_allocations(client, rows);
+        Ok(())
+    })
+}
+
+fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), Failure> {
     let head = ["REPLICA", "NODE", "PHASE", "READY", "AGE", "RESTARTS", "RESERVES", "ENDPOINT", "DETAIL"];
     let mut table = Table::new(&head).spare(&["RESTARTS", "RESERVES"]);
-    for row in list(&value) {
-        let since = number(row, "since_ms");
+    for row in rows {
         table.row(vec![
-            text(row, "replica"),
-            text(row, "node"),
-            text(row, "phase"),
-            text(row, "ready"),
-            if since == 0 { "-".to_owned() } else { age(since) },
-            text(row, "restarts"),
+            cell(&row.replica),
+            cell(&row.node),
+            cell(&row.phase),
+            yes_no(row.ready),
+            if row.since_ms == 0 { cell("") } else { age(row.since_ms) },
+            row.restarts.to_string(),
             reserves(row),
-            text(row, "endpoint"),
+            cell(&row.endpoint.join(",")),
             detail(row),
         ]);
     }
-    table.print(&match &args.what {
+    table.print(&match what {
         Some(what) => format!("nothing runs that is called {what}; dunlin ps lists what runs"),
         None => "nothing runs; deploy something with: dunlin deploy -f compose.yaml".to_owned(),
-    })?;
-    super::last_lines::show_allocations(client, list(&value));
-    Ok(ExitCode::SUCCESS)
+    })
 }
 
 /// The detail of an allocation. Where it has none, the public addresses on which its ports stay closed.
-fn detail(row: &Value) -> String {
-    match row["closed_addresses"].get(0).and_then(Value::as_str) {
-        Some(address) if row["detail"] == "" => format!("closed on public address {address}"),
-        Some(_) | None => text(row, "detail"),
+fn detail(row: &AllocationRow) -> String {
+    match row.closed_addresses.first() {
+        Some(address) if row.detail.is_empty() => format!("closed on public address {address}"),
+        Some(_) | None => cell(&row.detail),
     }
 }
 
 /// What counts against the node; with a mark where it was learnt.
-fn reserves(row: &Value) -> String {
-    let (milli, memory) = (number(row, "cpu_reserved_milli"), number(row, "memory_reserved_bytes"));
-    // It has ended.
-    if (milli, memory) == (0, 0) {
-        return "-".to_owned();
+fn reserves(row: &AllocationRow) -> String {
+    match (row.cpu_reserved_milli, row.memory_reserved_bytes) {
+        // The allocation has ended.
+        (0, 0) => cell(""),
+        (milli, memory) => format!("{}/{}{}", cpus(milli), bytes(memory), if row.learnt { " learnt" } else { "" }),
     }
-    let cpus = format!("{}.{:03}", milli / 1_000, milli % 1_000);
-    let cpus = cpus.trim_end_matches('0').trim_end_matches('.');
-    let learnt = if row["learnt"] == true { " learnt" } else { "" };
-    format!("{cpus}/{}{learnt}", bytes(memory))
 }
 
 /// Leaves out what was lost with its node once its replica runs elsewhere.
-fn hide_replaced(items: &mut Vec<Value>) {
-    let runs: BTreeSet<String> = items
-        .iter()
-        .filter(|row| row["ready"] == true || row["phase"] == "exited")
-        .map(|row| text(row, "replica"))
-        .collect();
-    items.retain(|row| text(row, "phase") != "lost" || !runs.contains(&text(row, "replica")));
+fn hide_replaced(document: &mut Value) {
+    let all = Vec::<AllocationRow>::from_json(document).into_iter();
+    let replaced: BTreeSet<String> =
+        all.filter(|row| row.ready || row.phase == "exited").map(|row| row.replica).collect();
+    rows::retain(document, |row: &AllocationRow| row.phase != "lost" || !replaced.contains(&row.replica));
 }
 
 /// True if a replica (`shop/web.3`) is meant by a stack, a service with or without its stack, or a replica.
@@ -235,45 +209,63 @@ const FIGURES: [&str; 16] = [
     "wall_ms",
 ];
 
+/// Prints every field that the agent sends, also one that this build does not know.
 pub(super) fn status(client: &Client, args: &Listing) -> Done {
-    let value = rows(client, "status", args)?;
+    let value = fetch(client, "status", args)?;
     if args.json {
         render::json(&value)?;
         return Ok(ExitCode::SUCCESS);
     }
     let Value::Object(fields) = &value else { return render::json(&value).map(|()| ExitCode::SUCCESS) };
     for (key, field) in fields.iter().filter(|(key, _)| *key != "peers" && !FIGURES.contains(&key.as_str())) {
-        let shown = if field.is_object() { parts(field) } else { text(&value, key) };
+        let shown = if field.is_object() { parts(field) } else { any_text(field) };
         render::print_line(&format!("{:<16} {shown}", key.replace('_', " ")))?;
     }
-    peers(list(&value["peers"]))
+    peers(&Vec::from_json(&value["peers"]))
+}
+
+/// A field of any type as text: `-` if it is null or empty.
+fn any_text(value: &Value) -> String {
+    match value {
+        Value::String(text) => cell(text),
+        Value::Number(number) => number.to_string(),
+        Value::Bool(flag) => yes_no(*flag),
+        Value::Array(items) => {
+            let item = |item: &Value| item.as_str().map_or_else(|| item.to_string(), str::to_owned);
+            cell(&items.iter().map(item).collect::<Vec<_>>().join(","))
+        }
+        Value::Null | Value::Object(_) => cell(""),
+    }
 }
 
 /// The fields of an object on one line.
 fn parts(object: &Value) -> String {
     let part = |(key, value): (&String, &Value)| {
-        let shown = if value.is_object() { format!("({})", parts(value)) } else { text(object, key) };
+        let shown = if value.is_object() { format!("({})", parts(value)) } else { any_text(value) };
         format!("{key} {shown}")
     };
     object.as_object().into_iter().flatten().map(part).collect::<Vec<_>>().join(", ")
 }
 
 /// How the node sees its peers.
-fn peers(rows: &[Value]) -> Done {
+fn peers(rows: &[PeerRow]) -> Done {
     if rows.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
     render::print_line("")?;
     let mut table = Table::new(&["PEER", "STATE", "SINCE", "HEARD", "CLOCK", "RTT", "SUSPICIONS", "FLAPS"]);
     for row in rows {
-        let unit = |key: &str, unit: &str| match row[key].as_i64() {
-            Some(n) => format!("{n}{unit}"),
-            None => "-".to_owned(),
-        };
-        let since = row["since_ms"].as_u64().map_or_else(|| "-".to_owned(), age);
-        let [name, state, suspicions, flaps] = ["node", "state", "suspicions", "flaps"].map(|key| text(row, key));
-        let (heard, clock, rtt) = (unit("view_age_ms", "ms"), unit("clock_offset_ms", "ms"), unit("rtt_us", "us"));
-        table.row(vec![name, state, since, heard, clock, rtt, suspicions, flaps]);
+        let measured = |text: Option<String>| cell(&text.unwrap_or_default());
+        table.row(vec![
+            cell(&row.node),
+            cell(&row.state),
+            measured(row.since_ms.map(age)),
+            measured(row.view_age_ms.map(|ms| format!("{ms}ms"))),
+            measured(row.clock_offset_ms.map(|ms| format!("{ms}ms"))),
+            measured(row.rtt_us.map(|us| format!("{us}us"))),
+            row.suspicions.to_string(),
+            row.flaps.to_string(),
+        ]);
     }
     table.print("")?;
     Ok(ExitCode::SUCCESS)
@@ -300,8 +292,8 @@ mod tests {
         let runs = json!([{"state": "succeeded"}, {"state": "failed"}]);
         let row = json!({"next_run_ms": 0, "runs": runs, "waiting": ["2 nodes: no container engine"]});
         let all = "next 1970-01-01T00:00:00.000Z; last succeeded failed; 2 nodes: no container engine";
-        assert_eq!(explained(&row), all);
-        assert_eq!(explained(&json!({"next_run_ms": null, "runs": [], "waiting": []})), "-");
+        assert_eq!(explained(&ServiceRow::from_json(&row)), all);
+        assert_eq!(explained(&ServiceRow::default()), "-");
     }
 
     #[test]
@@ -309,8 +301,10 @@ mod tests {
         let row = |replica: &str, phase: &str, ready: bool| json!({"replica": replica, "phase": phase, "ready": ready});
         let mut rows = vec![row("shop/web.1", "lost", false), row("shop/web.2", "lost", false)];
         rows.extend([row("shop/web.1", "healthy", true), row("shop/web.2", "starting", false)]);
-        hide_replaced(&mut rows);
-        let left: Vec<String> = rows.iter().map(|r| format!("{} {}", text(r, "replica"), text(r, "phase"))).collect();
+        let mut document = json!(rows);
+        hide_replaced(&mut document);
+        let left = Vec::<AllocationRow>::from_json(&document);
+        let left: Vec<String> = left.iter().map(|row| format!("{} {}", row.replica, row.phase)).collect();
         assert_eq!(left, ["shop/web.2 lost", "shop/web.1 healthy", "shop/web.2 starting"]);
     }
 }

@@ -9,15 +9,14 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use super::Done;
-use super::listing::{after, matches, text};
+use super::listing::{after, matches};
 use super::output::{follow_from, has_ended, newest, path, patiently};
 use crate::args::Logs;
 use crate::client::{Client, Streaming};
 use crate::failure::{Failure, Kind};
 use crate::render;
+use crate::rows::{AllocationRow, ServiceRow};
 use marker::Marker;
 
 /// Pieces of output that wait for a slow terminal before the reader waits too.
@@ -48,8 +47,8 @@ pub(super) fn run(client: &Client, args: &Logs) -> Done {
     }
     let rows = meant(client, args)?;
     // Who follows hears also of what waits for a node.
-    let is_read = |row: &&Value| args.follow || text(row, "node") != "-";
-    let replicas: BTreeSet<String> = rows.iter().filter(is_read).map(|row| text(row, "replica")).collect();
+    let is_read = |row: &&AllocationRow| args.follow || !row.node.is_empty();
+    let replicas: BTreeSet<String> = rows.iter().filter(is_read).map(|row| row.replica.clone()).collect();
     if replicas.is_empty() {
         let what = if args.what.is_empty() { "anything".to_owned() } else { args.what.join(" or ") };
         return Err(Failure::new(Kind::Failed, format!("no node runs {what} now"), "dunlin ps says why"));
@@ -65,7 +64,7 @@ pub(super) fn run(client: &Client, args: &Logs) -> Done {
             replica: replica.clone(),
             mark: mark(replica),
             tail: args.tail,
-            id: row.map(|row| text(row, "id")).unwrap_or_default(),
+            id: row.map(allocation_id).unwrap_or_default(),
             had_ended: row.is_some_and(has_ended),
             read: 0,
         }
@@ -76,6 +75,11 @@ pub(super) fn run(client: &Client, args: &Logs) -> Done {
         note(&format!("{waiting} of {} replicas wait for a node; `dunlin ps` says why", outputs.len()));
     }
     print_all(client, outputs, args.follow)
+}
+
+/// The id of a row's allocation, or [`WAITS`].
+fn allocation_id(row: &AllocationRow) -> String {
+    if row.id.is_empty() { WAITS.to_owned() } else { row.id.clone() }
 }
 
 fn print_all(client: &Client, outputs: Vec<Output>, follow: bool) -> Done {
@@ -94,10 +98,10 @@ fn print_all(client: &Client, outputs: Vec<Output>, follow: bool) -> Done {
 }
 
 /// The allocations that are meant, and the replicas that wait for a node. Who follows waits for the first of either.
-fn meant(client: &Client, args: &Logs) -> Result<Vec<Value>, Failure> {
+fn meant(client: &Client, args: &Logs) -> Result<Vec<AllocationRow>, Failure> {
     let (is_all, mut is_told) = (args.what.is_empty(), false);
-    let is_meant = |row: &Value, what: &str| matches(&text(row, "replica"), what);
-    let mut rows: Vec<Value> = client.get(&after("allocations", args.at_least))?;
+    let is_meant = |row: &AllocationRow, what: &str| matches(&row.replica, what);
+    let mut rows: Vec<AllocationRow> = client.get(&after("allocations", args.at_least))?;
     loop {
         rows.retain(|row| is_all || args.what.iter().any(|what| is_meant(row, what)));
         for what in args.what.iter().filter(|what| !rows.iter().any(|row| is_meant(row, what))) {
@@ -126,9 +130,9 @@ fn meant(client: &Client, args: &Logs) -> Result<Vec<Value>, Failure> {
 /// # Errors
 /// There is no such service either.
 pub(super) fn without_replicas(client: &Client, what: &str, at_least: Option<u64>) -> Result<Failure, Failure> {
-    let services: Vec<Value> = client.get(&after("services", at_least))?;
+    let services: Vec<ServiceRow> = client.get(&after("services", at_least))?;
     // A replica's name without its number.
-    if !services.iter().any(|row| matches(&format!("{}.", text(row, "service")), what)) {
+    if !services.iter().any(|row| matches(&format!("{}.", row.service), what)) {
         return Err(Failure::usage(format!("nothing runs that is called {what}"), "dunlin ps lists what runs"));
     }
     let remedy = "dunlin services says how many it should have";
@@ -168,7 +172,7 @@ fn read_all(client: &Client, outputs: Vec<Output>, follow: bool) -> mpsc::Receiv
 }
 
 /// The allocations that there are, or why nobody says.
-type Rows = Result<Arc<Vec<Value>>, Failure>;
+type Rows = Result<Arc<Vec<AllocationRow>>, Failure>;
 
 /// What the agent said last of all allocations, and when it was asked. However many replicas are waited for, it is
 /// asked no more often than for one.
@@ -284,8 +288,8 @@ impl Output {
             std::thread::sleep(LOOK);
             let rows = seen.after(since, client)?;
             let Some(row) = newest(&rows, &self.replica) else { return Ok(false) };
-            let id = text(row, "id");
-            match text(row, "phase").as_str() {
+            let id = allocation_id(row);
+            match row.phase.as_str() {
                 "waiting" | "stopping" | "lost" => {}
                 _ if has_ended(row) && is_whole && id == self.id => return Ok(false),
                 _ => {

@@ -11,7 +11,7 @@ mod doctor;
 mod events;
 mod exec;
 mod hello;
-mod init;
+pub(crate) mod init;
 mod last_lines;
 mod listing;
 mod local_paths;

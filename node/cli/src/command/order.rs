@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 use dunlin_agent::api::types::{OrderNodeBody, OrderWord, OrderedNode};
 use dunlin_core::amount::{Dialect, parse_duration};
 use dunlin_gossip::model::Taint;
-use serde_json::Value;
 
-use super::listing::{list, text};
 use super::output::patiently;
 use super::{Done, write};
 use crate::args::{Labels, OrderOptions};
@@ -17,6 +15,7 @@ use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render;
 use crate::render::waiting;
+use crate::rows::{AllocationRow, NodeRow};
 
 /// Pause between two looks while waiting.
 const LOOK: Duration = Duration::from_millis(200);
@@ -58,7 +57,7 @@ pub(super) fn lists(client: &Client, order: OrderWord, args: &Labels) -> Done {
             None => body.set.push(what.clone()),
             Some((name, None)) => body.remove.push(name.to_owned()),
             Some((taint, Some(_))) if order == OrderWord::Taint => {
-                let nodes: Vec<Value> = client.get("nodes")?;
+                let nodes: Vec<NodeRow> = client.get("nodes")?;
                 body.remove.push(taken_back(&nodes, &args.node, taint)?);
             }
             Some((_, Some((label, _)))) => {
@@ -75,13 +74,13 @@ pub(super) fn lists(client: &Client, order: OrderWord, args: &Labels) -> Done {
 ///
 /// # Errors
 /// A usage failure where the node does not have just this one.
-fn taken_back(nodes: &[Value], node: &str, typed: &str) -> Result<String, Failure> {
+fn taken_back(nodes: &[NodeRow], node: &str, typed: &str) -> Result<String, Failure> {
     let remedy = "dunlin nodes --json shows taints; KEY- takes back all that have this key";
     let taint = Taint::read(typed).ok_or_else(|| Failure::usage(format!("{typed} is no taint"), remedy))?;
     let written = taint.to_string();
-    let has = |row: &Value| list(&row["taints"]).iter().any(|held| *held == written);
-    let is_meant = |row: &&Value| text(row, "name") == node || text(row, "id").starts_with(node);
-    let meant: Vec<&Value> = nodes.iter().filter(is_meant).collect();
+    let has = |row: &NodeRow| row.taints.contains(&written);
+    let is_meant = |row: &&NodeRow| row.name == node || row.id.starts_with(node);
+    let meant: Vec<&NodeRow> = nodes.iter().filter(is_meant).collect();
     // That there is no such node is for the agent to say.
     if !meant.is_empty() && !meant.into_iter().any(has) {
         return Err(Failure::usage(format!("node {node} has no taint {written}"), remedy));
@@ -119,10 +118,10 @@ fn until_empty(client: &Client, node: &OrderedNode, started: Instant, within: Du
     let told = || line.lock().map(|line| line.clone()).unwrap_or_default();
     waiting::while_told(told, || {
         loop {
-            let rows: Vec<Value> = patiently(client, &format!("allocations?at_least={}", node.written.hlc))?;
+            let rows: Vec<AllocationRow> = patiently(client, &format!("allocations?at_least={}", node.written.hlc))?;
             let left = left(&rows, &node.id);
             if left.is_empty() {
-                let nodes: Vec<Value> = patiently(client, "nodes")?;
+                let nodes: Vec<NodeRow> = patiently(client, "nodes")?;
                 if is_down(&nodes, &node.id) {
                     let text = format!("node {} is down; what it ran may still run there", node.name);
                     return Err(Failure::new(Kind::Failed, text, "start its agent again, or switch that host off"));
@@ -144,20 +143,22 @@ fn until_empty(client: &Client, node: &OrderedNode, started: Instant, within: Du
 }
 
 /// True of a node that nobody hears: its work is begun elsewhere, and nobody can say that it has ended there.
-fn is_down(nodes: &[Value], id: &str) -> bool {
-    nodes.iter().any(|row| text(row, "id") == id && text(row, "state") == "down")
+fn is_down(nodes: &[NodeRow], id: &str) -> bool {
+    nodes.iter().any(|row| row.id == id && row.state == "down")
 }
 
 /// What still runs on a node, and what is said of it.
-fn left(rows: &[Value], id: &str) -> BTreeMap<String, String> {
-    let text = |row: &Value, key: &str| row.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let is_over = |row: &&Value| !matches!(text(row, "phase").as_str(), "exited" | "failed" | "lost" | "waiting");
-    let here = rows.iter().filter(|row| text(row, "node_id") == id).filter(is_over);
-    here.map(|row| {
-        let (phase, detail) = (text(row, "phase"), text(row, "detail"));
-        (text(row, "replica"), if detail.is_empty() { phase } else { format!("{phase}, {detail}") })
-    })
-    .collect()
+fn left(rows: &[AllocationRow], id: &str) -> BTreeMap<String, String> {
+    let is_live = |row: &&AllocationRow| !matches!(row.phase.as_str(), "exited" | "failed" | "lost" | "waiting");
+    let describe = |row: &AllocationRow| match row.detail.as_str() {
+        "" => row.phase.clone(),
+        detail => format!("{}, {detail}", row.phase),
+    };
+    rows.iter()
+        .filter(|row| row.node_id == id)
+        .filter(is_live)
+        .map(|row| (row.replica.clone(), describe(row)))
+        .collect()
 }
 
 /// Parses `--deadline`: at most 30 days.
@@ -175,6 +176,7 @@ mod tests {
 
     use super::*;
     use crate::command::tests::agent;
+    use crate::rows::FromJson as _;
 
     #[test]
     fn deadlines_have_a_unit() {
@@ -194,6 +196,7 @@ mod tests {
             json!({"name": "oslo", "id": "8c69", "taints": ["gpu=old:no-execute", "gpu=old:no-schedule"]}),
             json!({"name": "rome", "id": "77aa", "taints": ["gpu=new:no-schedule"]}),
         ];
+        let nodes = nodes.each_ref().map(NodeRow::from_json);
         let back =
             |node: &str, typed: &str| taken_back(&nodes, node, typed).map_err(|failure| failure.what().to_owned());
         for node in ["oslo", "8c69", "nowhere"] {
@@ -209,6 +212,7 @@ mod tests {
     #[test]
     fn only_who_is_heard_can_be_empty() {
         let nodes = [json!({"id": "1", "state": "down"}), json!({"id": "2", "state": "alive"}), json!({"id": "3"})];
+        let nodes = nodes.each_ref().map(NodeRow::from_json);
         assert_eq!(["1", "2", "3"].map(|id| is_down(&nodes, id)), [true, false, false]);
     }
 
@@ -229,6 +233,7 @@ mod tests {
     fn what_is_over_is_not_left() {
         let row = |replica: &str, node: &str, phase: &str| json!({"replica": replica, "node_id": node, "phase": phase, "detail": ""});
         let rows = [row("a/b.1", "1", "healthy"), row("a/b.2", "2", "healthy"), row("a/b.3", "1", "exited")];
+        let rows = rows.each_ref().map(AllocationRow::from_json);
         assert_eq!(left(&rows, "1").into_keys().collect::<Vec<_>>(), ["a/b.1"]);
     }
 }

@@ -6,11 +6,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use super::listing::text;
 use crate::client::{Client, Streaming, percent};
 use crate::failure::{Failure, Kind};
+use crate::rows::AllocationRow;
 
 /// For the agent of this host to be started anew, as for an upgrade.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -32,14 +31,14 @@ pub(super) fn patiently<T: DeserializeOwned>(client: &Client, path: &str) -> Res
 }
 
 /// Of a replica's allocations the one that says how it is: its end, else the newest that is not lost.
-pub(super) fn newest<'a>(rows: &'a [Value], replica: &str) -> Option<&'a Value> {
-    let own = rows.iter().filter(|row| row["replica"] == *replica);
-    own.max_by_key(|row| (row["ended_ms"].is_u64(), row["phase"] != "lost", row["epoch"].as_u64()))
+pub(super) fn newest<'a>(rows: &'a [AllocationRow], replica: &str) -> Option<&'a AllocationRow> {
+    let own = rows.iter().filter(|row| row.replica == replica);
+    own.max_by_key(|row| (row.ended_ms.is_some(), row.phase != "lost", row.epoch))
 }
 
 /// True if nothing more comes of an allocation.
-pub(super) fn has_ended(row: &Value) -> bool {
-    matches!(text(row, "phase").as_str(), "exited" | "failed")
+pub(super) fn has_ended(row: &AllocationRow) -> bool {
+    matches!(row.phase.as_str(), "exited" | "failed")
 }
 
 /// Where a replica's output is: all of it or the last lines.

@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 use dunlin_agent::api::types::{RolloutBody, RolloutWord, WrittenBody};
 use serde_json::Value;
 
-use super::listing::{after, list, matches, number, rows, text};
+use super::listing::{after, fetch, matches, show};
 use super::output::patiently;
 use super::{Done, write};
 use crate::args::{Durability, History, Rollback, Rollout, RolloutStatus};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
-use crate::render::table::Table;
+use crate::render::table::{Table, cell, short_id};
 use crate::render::{self, age};
+use crate::rows::{self, FromJson as _, RevisionRow, RolloutRow};
 
 /// Pause between two looks while waiting.
 const LOOK: Duration = Duration::from_millis(200);
@@ -54,17 +55,18 @@ fn say(client: &Client, service: &str, order: RolloutWord, done: &str, durabilit
 fn status(client: &Client, args: &RolloutStatus) -> Done {
     let until = Instant::now() + Duration::from_secs(args.timeout.into());
     let (mut shown, mut over_at, mut has_answered) = (String::new(), None, false);
-    let value = loop {
+    let (value, rows) = loop {
         let value = meant(client, args, has_answered)?;
+        let rows = Vec::<RolloutRow>::from_json(&value);
         has_answered = true;
-        let (is_over, monitor) = (list(&value).iter().all(|row| is_over(&text(row, "state"))), monitor(list(&value)));
+        let (is_over, monitor) = (rows.iter().all(|row| is_over(&row.state)), monitor(&rows));
         over_at = over_at.filter(|_| is_over).or_else(|| is_over.then(Instant::now));
         if !args.wait || over_at.is_some_and(|at| at.elapsed() >= monitor) {
-            break value;
+            break (value, rows);
         }
         let now = match over_at {
             Some(_) => format!("{monitor:?} without a failure"),
-            None => list(&value).iter().map(line).collect::<Vec<_>>().join("; "),
+            None => rows.iter().map(line).collect::<Vec<_>>().join("; "),
         };
         if now != shown {
             eprintln!("{now}");
@@ -77,13 +79,13 @@ fn status(client: &Client, args: &RolloutStatus) -> Done {
         }
         std::thread::sleep(LOOK);
     };
+    let is_bad = args.wait && rows.iter().any(has_failed);
     if args.listing.json {
         render::json(&value)?;
     } else {
-        print(&value)?;
-        super::last_lines::show_rollouts(client, list(&value));
+        print(&rows)?;
+        super::last_lines::show_rollouts(client, rows);
     }
-    let is_bad = args.wait && list(&value).iter().any(has_failed);
     Ok(if is_bad { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -92,11 +94,11 @@ fn meant(client: &Client, args: &RolloutStatus, has_answered: bool) -> Result<Va
     let mut value: Value = if has_answered {
         patiently(client, &after("rollouts", args.listing.at_least))?
     } else {
-        rows(client, "rollouts", &args.listing)?
+        fetch(client, "rollouts", &args.listing)?
     };
-    if let (Some(what), Value::Array(items)) = (&args.what, &mut value) {
-        items.retain(|row| matches(&format!("{}.0", text(row, "service")), what));
-        if items.is_empty() {
+    if let Some(what) = &args.what {
+        retain_matching(&mut value, what);
+        if value.as_array().is_some_and(Vec::is_empty) {
             return Err(Failure::usage(format!("there is no service or stack {what}"), "dunlin services lists them"));
         }
     }
@@ -109,82 +111,77 @@ fn is_over(state: &str) -> bool {
 }
 
 /// For how long what is done can still fail. Older agents do not say so, or not since when it has been ready.
-fn monitor(rows: &[Value]) -> Duration {
-    let can_fail = |row: &&Value| {
-        let since = row["ready_since_ms"].as_u64().unwrap_or(u64::MAX);
-        let passes = since.saturating_add(number(row, "monitor_ms")).saturating_add(CLOCKS_MS);
-        text(row, "state") == "done" && passes > render::now_ms()
+fn monitor(rows: &[RolloutRow]) -> Duration {
+    let can_fail = |row: &&RolloutRow| {
+        let since = row.ready_since_ms.unwrap_or(u64::MAX);
+        let passes = since.saturating_add(row.monitor_ms).saturating_add(CLOCKS_MS);
+        row.state == "done" && passes > render::now_ms()
     };
-    Duration::from_millis(rows.iter().filter(can_fail).map(|row| number(row, "monitor_ms")).max().unwrap_or(0))
+    Duration::from_millis(rows.iter().filter(can_fail).map(|row| row.monitor_ms).max().unwrap_or(0))
 }
 
 /// True if it is over, and did not lead to what was asked for.
-pub(super) fn has_failed(row: &Value) -> bool {
-    matches!(text(row, "state").as_str(), "failed" | "rolled-back")
+pub(super) fn has_failed(row: &RolloutRow) -> bool {
+    matches!(row.state.as_str(), "failed" | "rolled-back")
 }
 
 /// How far it is.
-pub(super) fn line(row: &Value) -> String {
-    format!("{} {} {}/{}", text(row, "service"), text(row, "state"), number(row, "updated"), number(row, "replicas"))
+pub(super) fn line(row: &RolloutRow) -> String {
+    format!("{} {} {}/{}", row.service, row.state, row.updated, row.replicas)
 }
 
-fn short(row: &Value, key: &str) -> String {
-    text(row, key).chars().take(8).collect()
-}
-
-fn print(value: &Value) -> Result<(), Failure> {
+fn print(rows: &[RolloutRow]) -> Result<(), Failure> {
     let head = ["SERVICE", "STATE", "UPDATED", "REVISION", "FROM", "ORDER", "ON FAILURE", "DETAIL"];
     let mut table = Table::new(&head).spare(&["REVISION", "FROM", "ORDER", "ON FAILURE"]);
-    for row in list(value) {
+    for row in rows {
         table.row(vec![
-            text(row, "service"),
-            text(row, "state"),
-            format!("{}/{}", number(row, "updated"), number(row, "replicas")),
-            short(row, "revision"),
-            short(row, "from"),
-            text(row, "order"),
-            text(row, "on_failure"),
-            text(row, "detail"),
+            cell(&row.service),
+            cell(&row.state),
+            format!("{}/{}", row.updated, row.replicas),
+            short_id(&row.revision),
+            short_id(&row.from),
+            cell(&row.order),
+            cell(&row.on_failure),
+            cell(&row.detail),
         ]);
     }
     table.print("no services; deploy some with: dunlin deploy -f compose.yaml")?;
-    for failure in list(value).iter().flat_map(|row| list(&row["failures"])) {
-        let (replica, node) = (text(failure, "replica"), text(failure, "node"));
-        let (reason, when) = (text(failure, "reason"), age(number(failure, "at_ms")));
+    for failure in rows.iter().flat_map(|row| &row.failures) {
+        let (replica, node) = (cell(&failure.replica), cell(&failure.node));
+        let (reason, when) = (cell(&failure.reason), age(failure.at_ms));
         render::print_line(&format!("{replica} failed on {node} {when} ago: {reason}"))?;
     }
     Ok(())
 }
 
 fn history(client: &Client, args: &History) -> Done {
-    let value = rows(client, "rollouts", &args.listing)?;
-    let is_meant = |row: &&Value| matches(&format!("{}.0", text(row, "service")), &args.service);
-    let found: Vec<&Value> = list(&value).iter().filter(is_meant).collect();
-    let [row] = found.as_slice() else {
-        let names: Vec<String> = found.iter().map(|row| text(row, "service")).collect();
-        return Err(match names.as_slice() {
-            [] => Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them"),
-            _ => Failure::usage(format!("{} could be {}", args.service, names.join(" or ")), "write one of these"),
-        });
-    };
-    let revisions = &row["revisions"];
-    if args.listing.json {
-        render::json(revisions)?;
-        return Ok(ExitCode::SUCCESS);
+    let mut document = fetch(client, "rollouts", &args.listing)?;
+    retain_matching(&mut document, &args.service);
+    let names: Vec<String> = Vec::<RolloutRow>::from_json(&document).into_iter().map(|row| row.service).collect();
+    match names.len() {
+        0 => Err(Failure::usage(format!("there is no service {}", args.service), "dunlin services lists them")),
+        1 => show(&document[0]["revisions"], &args.listing, print_revisions),
+        _ => Err(Failure::usage(format!("{} could be {}", args.service, names.join(" or ")), "write one of these")),
     }
+}
+
+/// Keeps the rollouts of the services that a stack's or a service's name means.
+fn retain_matching(document: &mut Value, what: &str) {
+    rows::retain(document, |row: &RolloutRow| matches(&format!("{}.0", row.service), what));
+}
+
+fn print_revisions(revisions: Vec<RevisionRow>) -> Result<(), Failure> {
     let mut table = Table::new(&["REVISION", "STATE", "AGE", "RUNS"]);
-    for revision in list(revisions) {
-        let (id, state) = (text(revision, "revision"), text(revision, "state"));
-        table.row(vec![id, state, age(number(revision, "at_ms")), runs(revision)]);
+    for row in &revisions {
+        table.row(vec![cell(&row.revision), cell(&row.state), age(row.at_ms), runs(row)]);
     }
-    table.print("no revisions")?;
-    Ok(ExitCode::SUCCESS)
+    table.print("no revisions")
 }
 
 /// What a revision runs, with the first digits of the digest where a tag was pinned to one.
-fn runs(revision: &Value) -> String {
-    let workload = text(revision, "workload");
-    match revision["digest"].as_str().filter(|digest| !workload.ends_with(digest)) {
+fn runs(revision: &RevisionRow) -> String {
+    let workload = cell(&revision.workload);
+    match revision.digest.as_deref().filter(|digest| !workload.ends_with(digest)) {
         Some(digest) => format!("{workload}@{digest:.19}"),
         None => workload,
     }

@@ -13,13 +13,14 @@ use dunlin_core::contract::UNNAMED_RUN;
 use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};
 
-use super::listing::text;
 use super::output::{follow_from, has_ended, newest, path, patiently};
 use super::{Done, project, write};
 use crate::args::Run;
 use crate::client::{Client, percent};
 use crate::failure::Failure;
 use crate::render;
+use crate::render::table::cell;
+use crate::rows::AllocationRow;
 
 /// Pause between two looks. It doubles while nothing changes, up to the longest; the end of the output cuts it short.
 const LOOK: Duration = Duration::from_millis(100);
@@ -180,15 +181,15 @@ impl<'a> Following<'a> {
     /// flock counts its time from its start.
     fn until_its_end(&mut self, hlc: u64, late: Option<Instant>) -> Result<Option<ExitCode>, Failure> {
         let mut path = format!("{}&at_least={hlc}", self.listing);
-        let (mut pause, mut last) = (LOOK, Value::Null);
+        let (mut pause, mut last) = (LOOK, AllocationRow::default());
         loop {
-            let rows: Vec<Value> = patiently(self.client, &path)?;
+            let rows: Vec<AllocationRow> = patiently(self.client, &path)?;
             path.clone_from(&self.listing);
             let Some(row) = newest(&rows, &self.replica) else {
                 return Err(Failure::failed(format!("{} was removed before it had ended", self.replica)));
             };
             self.look(row);
-            if row["ended_ms"].is_u64() {
+            if row.ended_ms.is_some() {
                 return self.finish(row).map(Some);
             }
             pause = if *row == last { (pause * 2).min(LONGEST_LOOK) } else { LOOK };
@@ -202,12 +203,12 @@ impl<'a> Following<'a> {
     }
 
     /// Begins to read where it runs now, and says why it does not.
-    fn look(&mut self, row: &Value) {
-        let (id, phase) = (text(row, "id"), text(row, "phase"));
+    fn look(&mut self, row: &AllocationRow) {
+        let (id, phase) = (row.id.clone(), row.phase.as_str());
         // What stops without having been read has lost its replica to another claim, whose output is asked for by the same name.
-        if matches!(phase.as_str(), "waiting" | "pending" | "starting" | "stopping" | "lost") || id == "-" {
-            let why = format!("{} is {phase}: {}", self.replica, text(row, "detail"));
-            if phase == "waiting" && text(row, "detail") != "-" && self.said != why {
+        if matches!(phase, "waiting" | "pending" | "starting" | "stopping" | "lost") || id.is_empty() {
+            let why = format!("{} is {phase}: {}", self.replica, row.detail);
+            if phase == "waiting" && !row.detail.is_empty() && self.said != why {
                 eprintln!("{why}");
                 self.said = why;
             }
@@ -259,22 +260,21 @@ impl<'a> Following<'a> {
     }
 
     /// It has ended: what of its output has not come yet, and its exit code.
-    fn finish(&mut self, row: &Value) -> Done {
+    fn finish(&mut self, row: &AllocationRow) -> Done {
         self.print_for(REST)?;
-        let (rest, trouble) = self.rest(&text(row, "id"));
+        let (rest, trouble) = self.rest(&row.id);
         render::print(&rest)?;
         if let Some(trouble) = trouble {
             eprintln!("warning: {trouble}");
         }
-        let (phase, detail) = (text(row, "phase"), text(row, "detail"));
-        let code = row["exit_code"].as_i64().and_then(|code| u8::try_from(code & 0xff).ok());
+        let code = row.exit_code.and_then(|code| u8::try_from(code & 0xff).ok());
         // An older agent may list the end with the phase that the allocation had before.
-        if phase == "exited" || row["exit_code"] == 0 {
+        if row.phase == "exited" || row.exit_code == Some(0) {
             return Ok(ExitCode::SUCCESS);
         }
         match code {
             Some(code) if code != 0 => Ok(ExitCode::from(code)),
-            Some(_) | None => Err(Failure::failed(format!("{} has failed: {detail}", self.replica))),
+            Some(_) | None => Err(Failure::failed(format!("{} has failed: {}", self.replica, cell(&row.detail)))),
         }
     }
 
@@ -297,8 +297,8 @@ impl<'a> Following<'a> {
 }
 
 /// True if no node takes it, with the reason in its row. One that some node could take is only about to be claimed.
-fn is_refused(row: &Value) -> bool {
-    text(row, "phase") == "waiting" && !["-", "about to be claimed"].contains(&text(row, "detail").as_str())
+fn is_refused(row: &AllocationRow) -> bool {
+    row.phase == "waiting" && !["", "about to be claimed"].contains(&row.detail.as_str())
 }
 
 #[cfg(test)]
@@ -309,6 +309,7 @@ mod tests {
     use super::*;
     use crate::args::{Command, Typed};
     use crate::command::tests::agent;
+    use crate::rows::FromJson as _;
 
     fn typed(words: &str) -> Run {
         let words = ["dunlin", "run"].into_iter().chain(words.split_whitespace());
@@ -345,9 +346,11 @@ mod tests {
     fn the_output_of_a_claim_that_lost_is_not_followed() {
         let client = Client::new(std::path::Path::new("nowhere"));
         let mut following = Following::new(&client, "default/x");
-        following.look(&json!({"id": "1", "phase": "stopping", "detail": "n2 holds the claim that wins"}));
+        following.look(&AllocationRow::from_json(
+            &json!({"id": "1", "phase": "stopping", "detail": "n2 holds the claim that wins"}),
+        ));
         assert_eq!(following.reading, None);
-        following.look(&json!({"id": "2", "phase": "running", "detail": ""}));
+        following.look(&AllocationRow::from_json(&json!({"id": "2", "phase": "running", "detail": ""})));
         let (id, printed, is_over, broke_off) = ("2".to_owned(), 0, false, false);
         assert_eq!(following.reading, Some(Reading { id, printed, is_over, broke_off }));
     }
@@ -364,7 +367,7 @@ mod tests {
         let client = Client::new(&dir);
         let mut following = Following::new(&client, "shop/x");
         for (printed, broke_off) in [(7, false), (14, true)] {
-            following.look(&json!({"id": "1", "phase": "running"}));
+            following.look(&AllocationRow::from_json(&json!({"id": "1", "phase": "running"})));
             for _ in 0..100 {
                 following.print_for(LOOK).expect("an output");
                 if following.reading.as_ref().is_some_and(|reading| reading.is_over) {
@@ -437,7 +440,7 @@ mod tests {
 
     #[test]
     fn what_some_node_could_take_is_not_given_up() {
-        let row = |phase: &str, detail: &str| json!({"phase": phase, "detail": detail});
+        let row = |phase: &str, detail: &str| AllocationRow::from_json(&json!({"phase": phase, "detail": detail}));
         assert!(is_refused(&row("waiting", "did not start: no such program (2 nodes)")));
         for (phase, detail) in [("waiting", "about to be claimed"), ("waiting", ""), ("starting", ""), ("lost", "x")] {
             assert!(!is_refused(&row(phase, detail)), "{phase} {detail}");

@@ -1,16 +1,17 @@
 //! `dunlin token`: tokens that let new nodes join.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::api::types::{NewToken, TokenBody, WrittenBody};
 
-use super::listing::{number, rows, text};
+use super::listing::{fetch, show};
 use super::{Done, write};
 use crate::args::Token;
 use crate::client::Client;
+use crate::failure::Failure;
 use crate::render;
-use crate::render::table::Table;
+use crate::render::table::{Table, cell};
+use crate::rows::TokenRow;
 
 pub(super) fn run(client: &Client, args: &Token) -> Done {
     match args {
@@ -31,26 +32,25 @@ pub(super) fn run(client: &Client, args: &Token) -> Done {
             }
             Ok(write::code(&token.written))
         }
-        Token::Ls(listing) => {
-            let value = rows(client, "tokens", listing)?;
-            if listing.json {
-                render::json(&value)?;
-                return Ok(ExitCode::SUCCESS);
-            }
-            let mut table = Table::new(&["ID", "LABEL", "ISSUER", "AGE", "EXPIRES", "USED"]);
-            for row in value.as_array().into_iter().flatten() {
-                let [id, label, issuer] = ["id", "label", "issuer"].map(|key| text(row, key));
-                let expires = render::until(number(row, "expires_ms"), "expired");
-                let used = number(row, "used");
-                let used = row["uses"].as_u64().map_or_else(|| used.to_string(), |uses| format!("{used} of {uses}"));
-                table.row(vec![id, label, issuer, render::age(number(row, "created_ms")), expires, used]);
-            }
-            table.print("no tokens; make one with: dunlin token create")?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Token::Ls(listing) => show(&fetch(client, "tokens", listing)?, listing, print_tokens),
         Token::Rm { id, json } => {
             let written: WrittenBody = client.delete(&format!("tokens/{id}"), Duration::from_secs(10))?;
             write::report(&written, &format!("token {id} removed"), *json)
         }
     }
+}
+
+fn print_tokens(rows: Vec<TokenRow>) -> Result<(), Failure> {
+    let mut table = Table::new(&["ID", "LABEL", "ISSUER", "AGE", "EXPIRES", "USED"]);
+    for row in &rows {
+        table.row(vec![
+            cell(&row.id),
+            cell(&row.label),
+            cell(&row.issuer),
+            render::age(row.created_ms),
+            render::until(row.expires_ms, "expired"),
+            row.uses.map_or_else(|| row.used.to_string(), |uses| format!("{} of {uses}", row.used)),
+        ]);
+    }
+    table.print("no tokens; make one with: dunlin token create")
 }

@@ -1,7 +1,6 @@
 //! `dunlin volume`: where the data of volumes is, and its end.
 
 use std::path::Path;
-use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -9,13 +8,14 @@ use dunlin_agent::api::types::WrittenBody;
 use dunlin_core::storage::normalize;
 use dunlin_gossip::model::VolumeName;
 
-use super::listing::{list, names, number, rows, text};
+use super::listing::{fetch, show};
 use super::{Done, project, write};
-use crate::args::{Listing, Volume};
+use crate::args::Volume;
 use crate::client::{Client, percent};
 use crate::failure::{Failure, Kind};
 use crate::render;
-use crate::render::table::Table;
+use crate::render::table::{Table, cell};
+use crate::rows::VolumeRow;
 
 /// An engine gets half a minute to remove data, wherever it is.
 const REMOVAL: Duration = Duration::from_secs(45);
@@ -26,20 +26,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 
 pub(super) fn run(client: &Client, args: &Volume) -> Done {
     match args {
-        Volume::Ls(listing) => {
-            let value = rows(client, "volumes", listing)?;
-            if listing.json {
-                render::json(&value)?;
-                return Ok(ExitCode::SUCCESS);
-            }
-            let mut table = Table::new(&["VOLUME", "NODE", "STATE", "AGE", "MOUNTED BY"]);
-            for row in list(&value) {
-                let [volume, node, state] = ["volume", "node", "state"].map(|key| text(row, key));
-                table.row(vec![volume, node, state, render::age(number(row, "since_ms")), names(row, "mounted_by")]);
-            }
-            table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")?;
-            Ok(ExitCode::SUCCESS)
-        }
+        Volume::Ls(listing) => show(&fetch(client, "volumes", listing)?, listing, print_volumes),
         Volume::Home { name, node, now, json } => {
             let name = meant(name);
             let path = format!("{}?node={}&now={now}", route(&name), percent(node));
@@ -53,6 +40,15 @@ pub(super) fn run(client: &Client, args: &Volume) -> Done {
             write::report(&written, &done, *json)
         }
     }
+}
+
+fn print_volumes(rows: Vec<VolumeRow>) -> Result<(), Failure> {
+    let mut table = Table::new(&["VOLUME", "NODE", "STATE", "AGE", "MOUNTED BY"]);
+    for row in &rows {
+        let mounted_by = cell(&row.mounted_by.join(", "));
+        table.row(vec![cell(&row.volume), cell(&row.node), cell(&row.state), render::age(row.since_ms), mounted_by]);
+    }
+    table.print("no volumes or folders have a home; a Compose file mounts them under 'volumes'")
 }
 
 /// The volume that a word means. One that begins with `.` or `/` is a folder, relative to the current one.
@@ -75,8 +71,8 @@ pub(super) fn remove(client: &Client, name: &VolumeName, forget: bool) -> Result
 
 /// The name of a volume's home; empty if it has none, and then it cannot be removed either.
 fn home(client: &Client, name: &VolumeName) -> Result<String, Failure> {
-    let value = rows(client, "volumes", &Listing { json: true, at_least: None })?;
-    Ok(list(&value).iter().find(|row| row["volume"] == name.0).map(|row| text(row, "node")).unwrap_or_default())
+    let rows: Vec<VolumeRow> = client.get("volumes")?;
+    Ok(rows.into_iter().find(|row| row.volume == name.0).map(|row| row.node).unwrap_or_default())
 }
 
 /// What to say once a volume is removed, or forgotten.
@@ -92,9 +88,9 @@ fn outcome(name: &VolumeName, home: &str, forget: bool) -> String {
 
 /// The volumes and folders that a stack makes, each with the name of its home.
 pub(super) fn of_stack(client: &Client, stack: &str) -> Result<Vec<(VolumeName, String)>, Failure> {
-    let value = rows(client, "volumes", &Listing { json: true, at_least: None })?;
-    let own = list(&value).iter().filter(|row| row["stack"] == stack);
-    Ok(own.map(|row| (VolumeName(text(row, "volume")), text(row, "node"))).collect())
+    let rows: Vec<VolumeRow> = client.get("volumes")?;
+    let own = rows.into_iter().filter(|row| row.stack.as_deref() == Some(stack));
+    Ok(own.map(|row| (VolumeName(row.volume), row.node)).collect())
 }
 
 /// Removes volumes whose services have just been stopped: it can be done once their containers have ended.

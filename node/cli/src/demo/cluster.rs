@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use super::guard::{kill_all, processes_in};
 use crate::client::Client;
+use crate::command::init::InitDocument;
 use crate::failure::{Failure, Kind};
+use crate::rows::NodeRow;
 
 /// Pause between two looks at anything.
 pub(super) const LOOK: Duration = Duration::from_millis(15);
@@ -59,7 +59,7 @@ impl Cluster {
             if n == 0 {
                 let first = &cluster.nodes[0];
                 wait("the first agent to answer", Duration::from_secs(20), || {
-                    first.client.get::<Value>("status").map(drop).map_err(|_| cluster.last_words(0))
+                    first.client.get::<NodeRow>("status").map(drop).map_err(|_| cluster.last_words(0))
                 })?;
             }
         }
@@ -74,10 +74,9 @@ impl Cluster {
             .output()
             .map_err(|e| Failure::failed(format!("cannot run dunlin init: {e}")))?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let document: Value = serde_json::from_slice(&output.stdout)
+        let document: InitDocument = serde_json::from_slice(&output.stdout)
             .map_err(|_| Failure::failed(format!("dunlin init failed: {}", said.trim())))?;
-        let token = document.get("token").and_then(Value::as_str);
-        token.map(str::to_owned).ok_or_else(|| Failure::failed("dunlin init printed no token"))
+        Ok(document.token)
     }
 
     /// Starts (or starts again) one agent.
@@ -131,10 +130,9 @@ impl Cluster {
 
     /// True if this node sees all others alive.
     pub(super) fn sees_all_alive(&self, n: usize) -> Result<(), String> {
-        let rows: Vec<Value> = self.nodes[n].client.get("nodes").map_err(|_| self.last_words(n))?;
-        let field = |r: &Value, key: &str| r.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let rows: Vec<NodeRow> = self.nodes[n].client.get("nodes").map_err(|_| self.last_words(n))?;
         // Known by name means that its header has arrived, hence its capacity: only then can it be chosen.
-        let alive = rows.iter().filter(|r| field(r, "state") == "alive" && !field(r, "name").is_empty()).count();
+        let alive = rows.iter().filter(|r| r.state == "alive" && !r.name.is_empty()).count();
         if alive == self.nodes.len() {
             return Ok(());
         }

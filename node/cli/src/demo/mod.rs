@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 
 use dunlin_agent::api::types::{DeployBody, WrittenBody};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::args::Demo;
 use crate::command::{Done, project};
 use crate::failure::Failure;
 use crate::render;
+use crate::rows::AllocationRow;
 use cluster::{Cluster, LOOK, wait};
 use guard::Guard;
 
@@ -188,38 +188,28 @@ fn deploy_web(cluster: &Cluster, exe: &Path) -> Result<f64, Failure> {
     Ok(start.elapsed().as_secs_f64())
 }
 
-fn rows(cluster: &Cluster, asked: usize) -> Result<Vec<Value>, String> {
+fn rows(cluster: &Cluster, asked: usize) -> Result<Vec<AllocationRow>, String> {
     cluster.nodes[asked].client.get("allocations").map_err(|_| cluster.last_words(asked))
-}
-
-fn field<'a>(row: &'a Value, key: &str) -> &'a str {
-    row.get(key).and_then(Value::as_str).unwrap_or("")
-}
-
-fn ready(row: &Value) -> bool {
-    row.get("ready").and_then(Value::as_bool) == Some(true)
 }
 
 fn describe(cluster: &Cluster, asked: usize) -> String {
     let rows = rows(cluster, asked).unwrap_or_default();
-    let line = |r: &Value| {
-        format!("{} {} {} {}", field(r, "replica"), field(r, "node"), field(r, "phase"), field(r, "detail"))
-    };
+    let line = |r: &AllocationRow| format!("{} {} {} {}", r.replica, r.node, r.phase, r.detail);
     rows.iter().map(line).collect::<Vec<_>>().join("; ")
 }
 
 /// Which node runs each replica that is ready.
 fn placement(cluster: &Cluster, asked: usize) -> Result<BTreeMap<String, String>, Failure> {
     let rows = rows(cluster, asked).map_err(Failure::failed)?;
-    let pair = |r: &Value| (field(r, "replica").to_owned(), field(r, "node").to_owned());
-    Ok(rows.iter().filter(|r| ready(r)).map(pair).collect())
+    let pair = |r: &AllocationRow| (r.replica.clone(), r.node.clone());
+    Ok(rows.iter().filter(|r| r.ready).map(pair).collect())
 }
 
 /// True if every replica is ready on a node other than this one.
 fn healthy_elsewhere(cluster: &Cluster, asked: usize, not_on: &str) -> Result<bool, String> {
     let rows = rows(cluster, asked)?;
     let fine: BTreeSet<&str> =
-        rows.iter().filter(|r| ready(r) && field(r, "node") != not_on).map(|r| field(r, "replica")).collect();
+        rows.iter().filter(|r| r.ready && r.node != not_on).map(|r| r.replica.as_str()).collect();
     Ok(fine.len() == REPLICAS)
 }
 
@@ -256,9 +246,9 @@ fn victim(cluster: &Cluster, placement: &BTreeMap<String, String>) -> Result<usi
 fn fetch(cluster: &Cluster) -> Result<String, Failure> {
     let rows = rows(cluster, 0).map_err(Failure::failed)?;
     let said = |e: std::io::Error| Failure::failed(format!("GET /: {e}"));
-    let node = rows.iter().find(|r| ready(r)).map(|r| field(r, "node").to_owned()).unwrap_or_default();
+    let node = rows.iter().find(|r| r.ready).map(|r| r.node.clone()).unwrap_or_default();
     let host = cluster.nodes.iter().find(|n| n.name == node).ok_or_else(|| Failure::failed("nobody is ready"))?;
-    let replica = rows.iter().find(|r| ready(r)).map(|r| field(r, "replica").to_owned()).unwrap_or_default();
+    let replica = rows.iter().find(|r| r.ready).map(|r| r.replica.clone()).unwrap_or_default();
     let slot = replica.rsplit('.').next().unwrap_or_default();
     let found = dns::srv(host.dns(), &format!("{slot}.{NAME}")).map_err(Failure::failed)?;
     let (Some(address), Some(port)) = (found.addresses.first(), found.ports.first()) else {

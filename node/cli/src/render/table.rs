@@ -128,6 +128,21 @@ fn terminal_width() -> Option<usize> {
     width.filter(|width| *width > 20)
 }
 
+/// A text as a cell: `-` if it is empty.
+pub(crate) fn cell(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
+}
+
+/// The first eight characters of an id or a revision, as a cell.
+pub(crate) fn short_id(id: &str) -> String {
+    cell(id).chars().take(8).collect()
+}
+
+/// A flag as a cell.
+pub(crate) fn yes_no(flag: bool) -> String {
+    if flag { "yes" } else { "no" }.to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,20 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use super::{Output, print_all};
 use crate::args::Logs;
 use crate::client::Client;
 use crate::command::Done;
-use crate::command::listing::{after, matches, text};
+use crate::command::listing::{after, matches};
 use crate::failure::{Failure, Kind};
+use crate::rows::PastAllocationRow;
 
 pub(super) fn run(client: &Client, args: &Logs) -> Done {
-    let rows: Vec<Value> = client.get(&after("allocations/past", args.at_least))?;
+    let rows: Vec<PastAllocationRow> = client.get(&after("allocations/past", args.at_least))?;
     let is_meant = |replica: &str| args.what.is_empty() || args.what.iter().any(|what| matches(replica, what));
     // The newest row of a replica comes first, and is inserted last.
-    let ids = rows.iter().rev().map(|row| (text(row, "replica"), text(row, "id")));
+    let ids = rows.into_iter().rev().map(|row| (row.replica, row.id));
     let ids: BTreeMap<String, String> = ids.filter(|(replica, _)| is_meant(replica)).collect();
     if ids.is_empty() {
         let what = if args.what.is_empty() { "any replica".to_owned() } else { args.what.join(" or ") };
