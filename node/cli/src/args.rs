@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use ask::{Explain, Plan, Whatif};
-pub(crate) use deploy::Deploy;
+pub(crate) use deploy::{Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use foreign::hinted;

@@ -11,7 +11,7 @@ use hyper::StatusCode;
 use super::Context;
 use super::call::Question;
 use super::routes::{Answer, asked, json, keep, new_stack, within};
-use super::types::{DeployBody, PlanBody};
+use super::types::DeployBody;
 use crate::images;
 use crate::storage::survey;
 
@@ -21,8 +21,8 @@ const SPREAD_MS: u64 = 3_000;
 const AT_A_TIME: usize = 64;
 
 /// `POST /v1/plan`.
-pub(super) async fn plan(context: &Arc<Context>, body: PlanBody) -> Result<Answer, Problem> {
-    let PlanBody { stack, mut services, paths, policies, pulls, options } = body;
+pub(super) async fn plan(context: &Arc<Context>, body: DeployBody) -> Result<Answer, Problem> {
+    let DeployBody { stack, mut services, paths, policies, pulls, options, .. } = body;
     let stack = new_stack(&stack)?;
     let warnings = images::pin(context, &stack, &mut services, &pulls).await?;
     let decided = decide(context, Deploy { stack: stack.clone(), services, paths }, &options).await?;

@@ -73,7 +73,7 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::RoundTrips => answers::<Vec<types::RoundTripsRow>>(),
         Route::OpenApi => answers::<Map<String, Value>>(),
         Route::Explain => answers::<Explained>(),
-        Route::Plan => takes::<types::PlanBody, Planned>(),
+        Route::Plan => takes::<types::DeployBody, Planned>(),
         Route::WhatIf => takes::<types::WhatIfBody, Supposed>(),
         Route::Deploy => takes::<types::DeployBody, WrittenBody>(),
         Route::Add => takes::<types::AddBody, WrittenBody>(),

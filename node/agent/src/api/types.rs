@@ -20,7 +20,7 @@ pub use event::EventRow;
 
 pub use crate::status::snapshot::PeerSight;
 
-/// `POST /v1/deploy`.
+/// `POST /v1/deploy` and `POST /v1/plan`. A plan writes nothing, so `waves`, `ack` and `timeout_ms` do not affect it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DeployBody {
     /// The stack's name.
@@ -53,31 +53,6 @@ pub struct DeployBody {
     /// After how many milliseconds to answer with what is known.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
-}
-
-/// `POST /v1/plan`: what a deploy would do.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct PlanBody {
-    /// The stack's name.
-    pub stack: String,
-    /// Everything in it.
-    #[schemars(with = "BTreeMap<String, ModelObject>")]
-    pub services: BTreeMap<ServiceName, Service>,
-    /// The state of each mounted path on the deploying host. Without an entry a path is mounted as it stands.
-    #[serde(default)]
-    #[schemars(with = "BTreeMap<String, ModelObject>")]
-    pub paths: BTreeMap<String, LocalPath>,
-    /// How each goes over to a new revision, where that was said.
-    #[serde(default)]
-    #[schemars(with = "BTreeMap<String, ModelObject>")]
-    pub policies: BTreeMap<ServiceName, RolloutPolicy>,
-    /// When the registry is asked for each one's image, where that was said; otherwise at every deploy.
-    #[serde(default)]
-    #[schemars(with = "BTreeMap<String, PullPolicy>")]
-    pub pulls: BTreeMap<ServiceName, PullPolicy>,
-    /// How it treats the stack that it replaces.
-    #[serde(default)]
-    pub options: DeployOptions,
 }
 
 /// `POST /v1/whatif`: what changes of the flock would do.
@@ -458,7 +433,9 @@ pub const fn status_of(kind: ProblemKind) -> u16 {
     }
 }
 
-const fn default_timeout_ms() -> u64 {
+/// The `timeout_ms` of a request that names none.
+#[must_use]
+pub const fn default_timeout_ms() -> u64 {
     10_000
 }
 

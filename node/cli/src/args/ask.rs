@@ -1,29 +1,14 @@
 //! What can be typed to ask placement.
 
-use std::path::PathBuf;
-
 use clap::Args;
 
-use super::{Listing, ProjectOptions};
+use super::{Listing, StackSource};
 
 /// `dunlin plan`
 #[derive(Debug, Args)]
 pub(crate) struct Plan {
-    /// A Compose file, or `-` for standard input; repeat to merge more [default: those that COMPOSE_FILE names, or
-    /// compose.yaml or docker-compose.yml here or in a folder above, with compose.override.yaml]
-    #[arg(short, long, value_name = "FILE")]
-    pub(crate) file: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) project: ProjectOptions,
-    /// The stack's name [default: COMPOSE_PROJECT_NAME, the file's `name:`, or its folder's name]
-    #[arg(long, value_name = "S")]
-    pub(crate) stack: Option<String>,
-    /// Also the services with this profile, `*` for all; repeat for more [default: those that COMPOSE_PROFILES names]
-    #[arg(long, value_name = "P")]
-    pub(crate) profile: Vec<String>,
-    /// Replace the stack even if it was deployed from another folder or host and has none of the file's services
-    #[arg(long)]
-    pub(crate) replace: bool,
+    pub(crate) source: StackSource,
     #[command(flatten)]
     pub(crate) listing: Listing,
 }

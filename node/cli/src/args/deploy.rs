@@ -6,9 +6,9 @@ use clap::Args;
 
 use super::{Durability, ProjectOptions};
 
-/// `dunlin deploy`
-#[derive(Debug, Args)]
-pub(crate) struct Deploy {
+/// The options that `deploy` and `plan` share: which files make up which stack.
+#[derive(Debug, Default, Args)]
+pub(crate) struct StackSource {
     /// A Compose file, or `-` for standard input; repeat to merge more [default: those that COMPOSE_FILE names, or
     /// compose.yaml or docker-compose.yml here or in a folder above, with compose.override.yaml]
     #[arg(short, long, value_name = "FILE")]
@@ -21,15 +21,22 @@ pub(crate) struct Deploy {
     /// Also the services with this profile, `*` for all; repeat for more [default: those that COMPOSE_PROFILES names]
     #[arg(long, value_name = "P")]
     pub(crate) profile: Vec<String>,
+    /// Replace the stack even if it was deployed from another folder or host and has none of the file's services
+    #[arg(long)]
+    pub(crate) replace: bool,
+}
+
+/// `dunlin deploy`
+#[derive(Debug, Args)]
+pub(crate) struct Deploy {
+    #[command(flatten)]
+    pub(crate) source: StackSource,
     /// Wait until every replica is ready and every job complete; exits 1 if a job has failed. Ctrl-C ends only the waiting
     #[arg(long)]
     pub(crate) wait: bool,
     /// Act on it everywhere at once, whatever `x-dunlin.waves` of the file says; also where a first wave did not go well
     #[arg(long)]
     pub(crate) activate: bool,
-    /// Replace the stack even if it was deployed from another folder or host and has none of the file's services
-    #[arg(long)]
-    pub(crate) replace: bool,
     #[command(flatten)]
     pub(crate) durability: Durability,
     /// One JSON document

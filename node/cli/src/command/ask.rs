@@ -1,11 +1,11 @@
 //! `dunlin plan`, `whatif`, `explain`: questions about placement. Nothing changes by them.
 
-use dunlin_agent::api::types::{PlanBody, WhatIfBody};
+use dunlin_agent::api::types::WhatIfBody;
 use dunlin_core::query::ask::Change;
 use serde_json::Value;
 
 use super::listing::{after, fetch, show};
-use super::{Done, deploy, local_paths, project};
+use super::{Done, deploy};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
@@ -17,20 +17,8 @@ use crate::rows::{CandidateRow, Explained, Headroom, Move, Planned, Supposed};
 const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> Done {
-    let (stack, project) = project::read(&args.file, &args.project, args.stack.as_ref(), &args.profile)?;
-    for warning in &project.warnings {
-        eprintln!("warning: {warning}");
-    }
-    let paths = local_paths::read(&project)?;
-    let options = deploy::options(&project, args.replace);
-    let body = PlanBody {
-        stack,
-        paths,
-        options,
-        services: project.services,
-        policies: project.policies,
-        pulls: project.pulls,
-    };
+    let (stack, project) = deploy::read_project(&args.source)?;
+    let body = deploy::build_body(stack, project, &args.source)?;
     let answer: Value = client.post(&after("plan", args.listing.at_least), &body, WITHIN)?;
     show(&answer, &args.listing, |planned: Planned| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

@@ -3,34 +3,25 @@
 use std::path::Path;
 use std::time::Instant;
 
-use dunlin_agent::api::types::{DeployBody, WrittenBody};
+use dunlin_agent::api::types::{DeployBody, WrittenBody, default_timeout_ms};
 use dunlin_compose::Project;
-use dunlin_core::contract::DeployOptions;
+use dunlin_core::contract::{Ack, DeployOptions};
 
 use super::awaited::Awaited;
 use super::{Done, local_paths, project, secret, write};
-use crate::args::Deploy;
+use crate::args::{Deploy, StackSource};
 use crate::client::Client;
+use crate::failure::Failure;
 
 pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let started = Instant::now();
-    let (stack, project) = project::read(&args.file, &args.project, args.stack.as_ref(), &args.profile)?;
+    let (stack, project) = read_project(&args.source)?;
     secret::require_values(&project)?;
-    for warning in &project.warnings {
-        eprintln!("warning: {warning}");
-    }
     let awaited = args.wait.then(|| Awaited::new(&stack, &project));
-    let body = DeployBody {
-        stack: stack.clone(),
-        paths: local_paths::read(&project)?,
-        options: options(&project, args.replace),
-        services: project.services,
-        waves: project.waves.filter(|_| !args.activate),
-        policies: project.policies,
-        pulls: project.pulls,
-        ack: write::ack(&args.durability)?,
-        timeout_ms: write::timeout_ms(&args.durability),
-    };
+    let mut body = build_body(stack.clone(), project, &args.source)?;
+    body.waves = body.waves.filter(|_| !args.activate);
+    body.ack = write::ack(&args.durability)?;
+    body.timeout_ms = write::timeout_ms(&args.durability);
     let within = write::timeout(&args.durability);
     let written: WrittenBody = client.post("deploy", &body, within)?;
     let code = write::report(&written, &format!("stack {stack} accepted"), args.json)?;
@@ -42,11 +33,29 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     Ok(code)
 }
 
-/// How the deploy of a project, or its plan, treats the stack that it replaces.
-pub(super) fn options(project: &Project, replace: bool) -> DeployOptions {
+/// Reads the Compose files of a deploy or a plan. Returns the stack's name and the project.
+pub(super) fn read_project(source: &StackSource) -> Result<(String, Project), Failure> {
+    project::read(&source.file, &source.project, source.stack.as_ref(), &source.profile)
+}
+
+/// Prints the project's warnings, reads the paths that it mounts, and builds the request of a deploy or a plan.
+pub(super) fn build_body(stack: String, project: Project, source: &StackSource) -> Result<DeployBody, Failure> {
+    for warning in &project.warnings {
+        eprintln!("warning: {warning}");
+    }
     let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
     let folder = folder.map(|folder| folder.display().to_string());
-    DeployOptions { folder, replace, keep_replicas: project.uncounted.clone() }
+    Ok(DeployBody {
+        stack,
+        paths: local_paths::read(&project)?,
+        options: DeployOptions { folder, replace: source.replace, keep_replicas: project.uncounted },
+        services: project.services,
+        waves: project.waves,
+        policies: project.policies,
+        pulls: project.pulls,
+        ack: Ack::Default,
+        timeout_ms: default_timeout_ms(),
+    })
 }
 
 #[cfg(test)]
@@ -56,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::args::{Durability, ProjectOptions};
+    use crate::args::Durability;
     use crate::command::tests::agent;
 
     #[test]
@@ -87,13 +96,9 @@ mod tests {
         let text = format!("services: {{web: {{image: i, deploy: {{update_config: {update}}}}}}}");
         std::fs::write(&file, text).expect("a file");
         let args = Deploy {
-            file: vec![file],
-            project: ProjectOptions::default(),
-            stack: Some("s".to_owned()),
-            profile: Vec::new(),
+            source: StackSource { file: vec![file], stack: Some("s".to_owned()), ..StackSource::default() },
             wait: true,
             activate: false,
-            replace: false,
             durability: Durability { ack: None, timeout: 60 },
             json: false,
         };
