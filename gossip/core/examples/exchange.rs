@@ -63,9 +63,6 @@ fn allocation(n: u32, sequence: u64) -> Record {
     let epoch = Epoch(Hlc::from_wall(Wall(EPOCH)).0 + u64::from(n));
     let id = RecordId::allocation(owner, AllocId::of(&replica, epoch, owner));
     let value = Allocation {
-        replica,
-        revision: RevisionId(mix(1, 2)),
-        epoch,
         reservation: Resources { cpu_milli: 100, memory_bytes: 64 << 20 },
         ports: vec![port.clone()],
         ready_once: true,
@@ -74,9 +71,7 @@ fn allocation(n: u32, sequence: u64) -> Record {
         endpoint: Some(Endpoint { instance: None, node: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), ports: vec![port] }),
         restarts: 0,
         since: Wall(EPOCH),
-        detail: String::new(),
-        held: Default::default(),
-        learnt: Default::default(),
+        ..Allocation::pending(replica, RevisionId(mix(1, 2)), epoch)
     };
     let stamp = Stamp::Sequence { generation: Generation(EPOCH), sequence };
     Record::write(id, stamp, Hlc::from_wall(Wall(EPOCH + sequence)), Some(&codec::encode(&value)))
@@ -156,7 +151,6 @@ fn member(n: u32) -> [Record; 2] {
     let name = NodeName::new(&format!("host-{n:05}")).expect("a name");
     let address = SocketAddr::new(IpAddr::V4(Ipv4Addr::from(0x0a00_0000 + n)), 7_400);
     let header = NodeHeader {
-        name: name.clone(),
         addresses: vec![address],
         service_address: address.ip(),
         labels: BTreeMap::from([("zone".to_owned(), "a".to_owned())]).into(),
@@ -165,9 +159,7 @@ fn member(n: u32) -> [Record; 2] {
         platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
         version: "0.1.0".to_owned(),
         certificate: Default::default(),
-        adopted: Vec::new(),
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(name.clone())
     };
     let entry = RosterEntry {
         node: node(n),

@@ -14,7 +14,7 @@ use dunlin_gossip::model::*;
 use dunlin_gossip::state::Away;
 use dunlin_gossip::state::hours::{Hours, Settled};
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::{Context, Declared, Record, RecordId, Stamp, WireVersion, codec, rehearsal};
+use dunlin_gossip::wire::{Context, Declared, Grasp, Record, RecordId, Stamp, WireVersion, codec, rehearsal};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -50,7 +50,6 @@ fn port() -> PublishedPort {
 
 fn spec(workload: Workload) -> ServiceSpec {
     ServiceSpec {
-        workload,
         environment: BTreeMap::from([("A".into(), "1".into())]),
         ports: vec![PortSpec { name: "http".into(), target: None, published: Some(80), protocol: Protocol::Udp }],
         health: Some(HealthCheck {
@@ -76,9 +75,36 @@ fn spec(workload: Workload) -> ServiceSpec {
         }],
         priority: -1,
         prefer: Prefer::Ready,
-        placing: Tail::default(),
-        later: Behind::default(),
+        ..ServiceSpec::bare(workload)
     }
+}
+
+/// A change to a value appends exactly these bytes to its payload.
+fn appends<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+    mut value: T,
+    change: impl FnOnce(&mut T),
+    expected: &str,
+) {
+    let before = hex(&codec::encode(&value));
+    change(&mut value);
+    golden(&value, &format!("{before}{expected}"));
+}
+
+/// The bytes of each nested tail of a specification, up to the next one, while all its fields have their defaults.
+const PLACING: &str = "020000000000000000";
+const TOLERANCE: &str = "0200";
+const DEMAND: &str = "020000000000";
+
+fn hello() -> ServiceSpec {
+    spec(Workload::program("hello"))
+}
+
+fn header() -> NodeHeader {
+    NodeHeader::named(NodeName::new("n1").unwrap())
+}
+
+fn claim() -> Allocation {
+    Allocation::pending(replica(Slot::Number(2)), RevisionId(1), Epoch(5))
 }
 
 #[test]
@@ -146,7 +172,7 @@ fn services() {
     golden(&vec![RestartCondition::None, RestartCondition::OnFailure, RestartCondition::Any], "03000102");
     golden(&vec![Prefer::Ready, Prefer::New, Prefer::Old, Prefer::Majority], "0400010203");
     let services = BTreeMap::from([(ServiceName::new("web").unwrap(), Hlc(0x0001_0000_0002))]);
-    let manifest = StackManifest { deployed: Hlc(5), services: services.clone(), attached: Tail::default() };
+    let manifest = StackManifest { deployed: Hlc(5), services: services.clone(), rollouts: BTreeMap::new() };
     golden(&manifest, "050103776562fd0200000001000000");
     let wave = Wave {
         deployed: Hlc(5),
@@ -242,12 +268,12 @@ fn what_a_container_has_at_its_paths_and_where_its_data_is() {
         "1504022f610100042f737276010672736c617665017a022f62000101055f64617461010101056c6f63616c010474797065036e66730101610162022f630001000000000000022f640002fc00000004fbc001",
     );
     let shop = StackName::new("shop").unwrap();
-    let home = Home { since: Hlc(5), node: NODE, stack: Some(shop.clone()), vacant: Tail(false), name: Behind(None) };
+    let home = Home { since: Hlc(5), node: NODE, stack: Some(shop.clone()), vacant: false, name: None };
     golden(&home, "0511111111111111111111111111111111010473686f70");
-    golden(&Home { vacant: Tail(true), ..home.clone() }, "0511111111111111111111111111111111010473686f700201");
-    let named = Home { name: Behind(Some(NodeName::new("n1").unwrap())), ..home.clone() };
+    golden(&Home { vacant: true, ..home.clone() }, "0511111111111111111111111111111111010473686f700201");
+    let named = Home { name: Some(NodeName::new("n1").unwrap()), ..home.clone() };
     golden(&named, "0511111111111111111111111111111111010473686f70030401026e31");
-    golden(&Home { vacant: Tail(true), ..named }, "0511111111111111111111111111111111010473686f700201030401026e31");
+    golden(&Home { vacant: true, ..named }, "0511111111111111111111111111111111010473686f700201030401026e31");
     let context = Stamp::from(Context { author: ACTOR, asker: Asker::default(), seen: vec![(ACTOR, 5)], below: 0 });
     assert_eq!(VolumeName::meant("shop_data", &shop), VolumeName::meant("_data", &shop));
     record(
@@ -321,18 +347,15 @@ fn ways_to_another_revision() {
         node: NODE,
         reason: "no".into(),
         at: Wall(6),
-        among: Tail(0),
+        among: 0,
     };
     golden(&failure, "050473686f70037765620002fbbbaa11111111111111111111111111111111026e6f06");
     golden(
-        &Failure { among: Tail(4), ..failure },
+        &Failure { among: 4, ..failure },
         "050473686f70037765620002fbbbaa11111111111111111111111111111111026e6f060204",
     );
-    let attached = Attached { rollouts: BTreeMap::from([(ServiceName::new("web").unwrap(), Hlc(5))]) };
-    golden(
-        &StackManifest { deployed: Hlc(5), services: BTreeMap::new(), attached: Tail(attached) },
-        "050002010377656205",
-    );
+    let rollouts = BTreeMap::from([(ServiceName::new("web").unwrap(), Hlc(5))]);
+    golden(&StackManifest { deployed: Hlc(5), services: BTreeMap::new(), rollouts }, "050002010377656205");
 }
 
 #[test]
@@ -370,7 +393,7 @@ fn what_came_later() {
     let exec = Workload::program("hello");
     let mut full = Service { mode: Mode::Replicated(3), spec: spec(exec) };
     let plain = codec::encode(&full);
-    full.spec.placing = Tail(Placing {
+    full.spec.placing = Placing {
         further: Further { pids: 5, disk_bytes: 6 },
         devices: vec![DeviceRequest { kind: "gpu".into(), models: vec!["T4".into()], count: 1, milli: 500 }],
         strategy: Strategy::Binpack,
@@ -384,12 +407,13 @@ fn what_came_later() {
             weight: Some(7),
         }],
         skews: vec![Skew { label: "zone".into(), most: 1 }],
-        tolerance: Tail::default(),
-    });
+        ..Placing::default()
+    };
     let bytes = codec::encode(&full);
     assert_eq!(bytes[..plain.len()], plain, "what old nodes know stays where it was");
-    golden(
-        &full.spec.placing,
+    appends(
+        hello(),
+        |spec| spec.placing = full.spec.placing.clone(),
         "02050601036770750102543401fbf4010201047a6f6e650102010002646201047261636b01010701047a6f6e6501",
     );
     assert_eq!(codec::decode::<Service>(&bytes).as_ref(), Ok(&full));
@@ -412,132 +436,107 @@ fn what_came_later() {
     golden(&ops.to_vec(), "080203040506070809");
     golden(&vec![Strategy::Apart, Strategy::Spread, Strategy::Binpack], "03000102");
     let devices = vec![DeviceGroup { kind: "gpu".into(), model: "T4".into(), count: 2 }];
-    let supply = Supply { further: Further { pids: 5, disk_bytes: 6 }, devices, ..Supply::default() };
-    golden(&Tail(supply.clone()), "020506010367707502543402");
-    let came = Presence { came: Some(Epoch(7)), ..Presence::default() };
-    golden(&Tail(Supply { presence: Tail(came), ..supply.clone() }), "020506010367707502543402020107");
-    let second_address = Tail(Some(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1))));
-    let both = Presence { second_address, ..Presence::default() };
-    golden(&Tail(Supply { presence: Tail(both), ..supply }), "02050601036770750254340202000201000a000001");
-    let held = Held { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..Held::default() };
-    golden(&Tail(held.clone().boxed()), "020100000103fbf401");
-    let relieved = Relieved { node: NodeId([3; 16]), alloc: AllocId(9), full: 12, mean: 55 };
-    let held = Held { relieves: Tail(Some(Box::new(relieved))), ..held };
-    golden(&Tail(held.boxed()), &format!("020100000103fbf4010201{}090c37", "03".repeat(16)));
-    golden(&Tail(Held::default().boxed()), "");
+    let supply = Supply { further: Further { pids: 5, disk_bytes: 6 }, devices };
+    appends(header(), |h| h.supply = supply.clone(), "020506010367707502543402");
+    appends(
+        header(),
+        |h| (h.supply, h.rebalancing_since) = (supply.clone(), Some(Epoch(7))),
+        "020506010367707502543402020107",
+    );
+    let second = Some(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)));
+    appends(
+        header(),
+        |h| (h.supply, h.second_address) = (supply, second),
+        "02050601036770750254340202000201000a000001",
+    );
+    let held = Held { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..Held::default() }.boxed();
+    appends(claim(), |a| a.held = held.clone(), "020100000103fbf401");
+    let relieved = Some(Box::new(Relieved { node: NodeId([3; 16]), alloc: AllocId(9), full: 12, mean: 55 }));
+    appends(
+        claim(),
+        |a| (a.held, a.relieves) = (held, relieved.clone()),
+        &format!("020100000103fbf4010201{}090c37", "03".repeat(16)),
+    );
+    appends(claim(), |a| a.relieves = relieved, &format!("02010000000201{}090c37", "03".repeat(16)));
+    appends(claim(), |a| a.held = Held::default().boxed(), "");
 }
 
 #[test]
-fn what_a_replica_puts_up_with() {
-    let plain = codec::encode(&Placing { max_per_node: Some(2), ..Placing::default() });
-    let taints = vec![
+fn tolerations_preemption_and_labels_keep_their_bytes() {
+    let in_demand = |bytes: &str| format!("{PLACING}{TOLERANCE}{DEMAND}{bytes}");
+    appends(hello(), |s| s.placing.preemptible = Preemptible::From(-3), &in_demand("020105"));
+    appends(hello(), |s| s.placing.preemptible = Preemptible::Never, &in_demand("0202"));
+    appends(hello(), |s| s.placing.preemptible = Preemptible::ByHigher, "");
+    appends(hello(), |s| s.placing.stays = true, &in_demand("02000201"));
+    let labels = BTreeMap::from([("primary".into(), String::new()), ("version".into(), "2".into())]);
+    appends(hello(), |s| s.labels = labels, &in_demand("020002000202077072696d617279000776657273696f6e0132"));
+    let tolerations = vec![
         Toleration { key: None, value: None, effect: None },
         Toleration { key: Some("gpu".into()), value: Some("old".into()), effect: Some(TaintEffect::NoExecute) },
     ];
-    let standing = |preemptible| Tail(Standing { preemptible, ..Standing::default() });
-    golden(&standing(Preemptible::From(-3)), "020105");
-    golden(&standing(Preemptible::Never), "0202");
-    golden(&standing(Preemptible::ByHigher), "");
-    let besides = |besides| Tail(Standing { besides: Tail(besides), ..Standing::default() });
-    golden(&besides(Besides { stays: true, ..Besides::default() }), "02000201");
-    let labels = Tail(BTreeMap::from([("primary".into(), String::new()), ("version".into(), "2".into())]));
-    golden(&besides(Besides { labels, ..Besides::default() }), "020002000202077072696d617279000776657273696f6e0132");
-    let tolerance = Tail(Tolerance { taints, ..Tolerance::default() });
-    golden(&tolerance, "0202000000010367707501036f6c640101");
-    let full = Placing { max_per_node: Some(2), tolerance, ..Placing::default() };
+    let mut full = hello();
+    full.placing.max_per_node = Some(2);
+    let plain = codec::encode(&full);
+    appends(full.clone(), |s| s.placing.tolerations = tolerations.clone(), "0202000000010367707501036f6c640101");
+    full.placing.tolerations = tolerations;
     let bytes = codec::encode(&full);
-    assert_eq!(bytes[..plain.len()], plain, "what old nodes know stays where it was");
-    assert_eq!(codec::decode::<Placing>(&bytes).as_ref(), Ok(&full));
-    assert!((plain.len() + 1..bytes.len()).all(|cut| codec::decode::<Placing>(&bytes[..cut]).is_err()), "cut short");
+    assert!(
+        (plain.len() + 1..bytes.len()).all(|cut| codec::decode::<ServiceSpec>(&bytes[..cut]).is_err()),
+        "cut short"
+    );
 }
 
 #[test]
-fn what_a_replica_demands() {
-    let range = PortRange { port: 1, first: 8_000, last: 8_010 };
-    let demand = Demand {
-        pids_limit: 9,
-        firm_cpu: true,
-        firm_memory: false,
-        ranges: vec![range],
-        local: vec![2],
-        ..Demand::default()
+fn pids_limit_and_port_ranges_keep_their_bytes() {
+    let demand = |spec: &mut ServiceSpec| {
+        (spec.pids_limit, spec.firm_cpu) = (9, true);
+        spec.port_ranges = vec![PortRange { port: 1, first: 8_000, last: 8_010 }];
+        spec.local_ports = vec![2];
     };
-    golden(&Tail(demand.clone()), "020901000101fb401ffb4a1f0102");
-    let plain = codec::encode(&Tail(Tolerance::default()));
-    assert_eq!(plain, [], "who demands nothing has the bytes that it always had");
-    let tolerance = Tolerance { taints: Vec::new(), demand: Tail(demand) };
-    golden(&Tail(tolerance), "0200020901000101fb401ffb4a1f0102");
-}
-
-/// A specification as versions know it that do not know what stands behind its tails.
-type Before = (
-    Workload,
-    BTreeMap<String, String>,
-    Vec<PortSpec>,
-    Option<HealthCheck>,
-    RestartPolicy,
-    StopPolicy,
-    Resources,
-    Resources,
-    Vec<Constraint>,
-    i32,
-    Prefer,
-    Tail<Placing>,
-);
-
-fn named(ttl: u32) -> Later {
-    Later { naming: Naming { ttl }, ..Later::default() }
+    appends(hello(), demand, &format!("{PLACING}0200020901000101fb401ffb4a1f0102"));
 }
 
 #[test]
-fn who_goes_first() {
+fn dependencies_keep_their_bytes() {
     let db = Dependency { service: ServiceName::new("db").unwrap(), until: Until::Healthy, revision: None };
-    let starting = |after: &[Dependency], anew| {
-        Behind(Later { starting: Tail(Starting { after: after.to_vec(), anew }), ..Later::default() })
-    };
-    golden(&starting(&[db], 0), "0304010201026462010000");
-    golden(&starting(&[], 5), "030401020005");
+    appends(hello(), |s| s.depends_on = vec![db], "0304010201026462010000");
+    appends(hello(), |s| s.restarted_ms = 5, "030401020005");
     golden(&vec![Until::Started, Until::Healthy, Until::Finished], "03000102");
+}
+
+fn any_address() -> HostIps {
+    HostIps { by_port: BTreeMap::from([("a".to_owned(), vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)])]) }
 }
 
 #[test]
 fn host_ips_stand_behind_the_fields_of_the_first_format() {
-    let by_port = BTreeMap::from([("a".to_owned(), vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED)])]);
-    let later = Later { host_ips: Behind(HostIps { by_port }), ..Later::default() };
-    golden(&Behind(later.clone()), "0304010304010161010000000000");
-    let starting = Tail(Starting { after: Vec::new(), anew: 5 });
-    golden(&Behind(Later { starting, ..later }), "0304010200050304010161010000000000");
+    appends(hello(), |s| s.host_ips = any_address(), "0304010304010161010000000000");
+    appends(hello(), |s| (s.host_ips, s.restarted_ms) = (any_address(), 5), "0304010200050304010161010000000000");
 }
 
+/// Changes that make a specification end with each of its nested placing tails, or with none.
+const PLACING_TAILS: [fn(&mut ServiceSpec); 7] = [
+    |_| {},
+    |s| s.placing.max_per_node = Some(1),
+    |s| s.placing.tolerations = vec![Toleration { key: None, value: None, effect: None }],
+    |s| s.pids_limit = 9,
+    |s| s.placing.preemptible = Preemptible::Never,
+    |s| s.placing.stays = true,
+    |s| s.labels = BTreeMap::from([("a".into(), "b".into())]),
+];
+
 #[test]
-fn how_names_answer_with_it() {
-    golden(&Behind(named(5)), "030405");
-    golden(&Behind(named(0)), "030400");
-    golden(&Behind(named(3_600)), "0304fb100e");
-    golden(&Behind(Later::default()), "");
-    let standing = |standing| Demand { standing: Tail(standing), ..Demand::default() };
-    let besides = |besides| standing(Standing { besides: Tail(besides), ..Standing::default() });
-    let labels = Tail(BTreeMap::from([("a".into(), "b".into())]));
-    let demands = [
-        Demand::default(),
-        Demand { pids_limit: 9, ..Demand::default() },
-        standing(Standing { preemptible: Preemptible::Never, ..Standing::default() }),
-        besides(Besides { stays: true, ..Besides::default() }),
-        besides(Besides { labels, ..Besides::default() }),
-    ];
-    // However many tails there are, who knows them alone reads them as ever.
-    for demand in demands {
-        let tolerance = Tail(Tolerance { demand: Tail(demand), ..Tolerance::default() });
-        let placing = Tail(Placing { tolerance, ..Placing::default() });
-        let plain = ServiceSpec { placing, ..spec(Workload::program("hello")) };
+fn dns_ttl_keeps_its_bytes_after_any_tails() {
+    appends(hello(), |s| s.naming.ttl = 0, "030400");
+    appends(hello(), |s| s.naming.ttl = 3_600, "0304fb100e");
+    appends(hello(), |s| s.naming = Naming::default(), "");
+    for change in PLACING_TAILS {
+        let mut plain = hello();
+        change(&mut plain);
+        appends(plain.clone(), |s| s.naming.ttl = 5, "030405");
         let known = codec::encode(&plain);
-        let stated = ServiceSpec { later: Behind(named(5)), ..plain.clone() };
-        let bytes = codec::encode(&stated);
-        assert_eq!(hex(&bytes), format!("{}030405", hex(&known)), "the rest has the bytes that it always had");
-        assert_eq!(codec::decode::<ServiceSpec>(&bytes), Ok(stated));
-        let before = codec::decode_known::<Before>(&bytes).map(|(before, _)| codec::encode(&before));
-        assert_eq!(before.as_ref(), Ok(&known));
-        // What a later version appends, here or there, is left alone.
+        let bytes = [&*known, &[3, 4, 5]].concat();
+        // A reader ignores bytes that it does not know, after the last tail or within it.
         for (later, expected) in
             [([&*bytes, &[1, 42]].concat(), &bytes), ([&*known, &[3, 4, 1, 7, 9]].concat(), &known)]
         {
@@ -545,6 +544,92 @@ fn how_names_answer_with_it() {
             assert_eq!(read.as_ref(), Ok(expected));
         }
     }
+}
+
+/// A section with the unknown tag 200.
+const UNKNOWN_TAG: &str = "eeeeef01c80107";
+
+/// An extension has the same bytes after every combination of tails, and an unknown one leaves the tails as they are.
+fn extends<T: Serialize + DeserializeOwned + PartialEq + Debug + Clone>(
+    base: &T,
+    tails: &[fn(&mut T)],
+    extend: impl Fn(&mut T),
+    expected: &str,
+) {
+    for chosen in 0..1 << tails.len() {
+        let mut value = base.clone();
+        tails.iter().enumerate().filter(|(bit, _)| chosen >> bit & 1 == 1).for_each(|(_, change)| change(&mut value));
+        let newer = [codec::encode(&value), bytes(UNKNOWN_TAG)].concat();
+        assert_eq!(codec::decode::<T>(&newer).as_ref(), Ok(&value));
+        appends(value, &extend, expected);
+    }
+}
+
+#[test]
+fn networks_of_a_service_keep_their_bytes() {
+    let attachment = |network| Attachment { network, aliases: vec![], fixed_address: None, is_internal: false };
+    let own = Attachment {
+        aliases: vec!["b".into()],
+        fixed_address: Some(Ipv4Addr::new(10, 0, 0, 9)),
+        is_internal: true,
+        network: NetworkRef::Own("a".into()),
+    };
+    let networks = ServiceNetworks {
+        attachments: vec![own, attachment(NetworkRef::Named(NetworkName::new("c")))],
+        container_name: Some("d".into()),
+        links: BTreeMap::from([("e".into(), ServiceName::new("f").unwrap())]),
+        external_links: BTreeMap::from([("g".into(), "h".into())]),
+        endpoint_mode: EndpointMode::Replicas,
+    };
+    let later: [fn(&mut ServiceSpec); 3] =
+        [|s| s.naming.ttl = 5, |s| s.restarted_ms = 5, |s| s.host_ips = any_address()];
+    let expected = "eeeeef01012102000161010162010a000009010101630000000101640101650166010167016801";
+    extends(&hello(), &[PLACING_TAILS.as_slice(), &later].concat(), |s| s.networks = networks.clone(), expected);
+}
+
+#[test]
+fn network_of_a_node_keeps_its_bytes() {
+    let network = NodeNetwork {
+        tunnel: TunnelInfo { public_key: [0x22; 32], port: 7401, kind: TunnelKind::UserSpace },
+        subnets: vec![SubnetClaim { subnet: "10.1.2.0/24".parse().unwrap(), since: Wall(5), was_used: true }],
+    };
+    let tails: [fn(&mut NodeHeader); 5] = [
+        |h| h.supply.further.pids = 1,
+        |h| h.rebalancing_since = Some(Epoch(7)),
+        |h| h.second_address = Some(Ipv6Addr::LOCALHOST.into()),
+        |h| h.flaps.count = 1,
+        |h| h.host_addresses.all = vec![Ipv4Addr::LOCALHOST.into()],
+    ];
+    let expected = format!("eeeeef01012d01{}fbe91c01010a010200180501", "22".repeat(32));
+    extends(&header(), &tails, |h| h.network = Some(network.clone()), &expected);
+    golden(&TunnelKind::Kernel, "00");
+    assert!(codec::decode::<SubnetClaim>(&bytes("0a010200210501")).is_err(), "a prefix of 33 bits");
+}
+
+#[test]
+fn address_of_an_allocation_keeps_its_bytes() {
+    let tails: [fn(&mut Allocation); 3] = [
+        |a| a.held = Held { further: Further { pids: 1, disk_bytes: 0 }, devices: vec![] }.boxed(),
+        |a| a.relieves = Some(Box::new(Relieved { node: NODE, alloc: AllocId(9), full: 12, mean: 55 })),
+        |a| a.learnt.cpu_milli = 1,
+    ];
+    let address = Some(Ipv4Addr::new(10, 1, 2, 3));
+    extends(&claim(), &tails, |a| a.address = address, "eeeeef010105010a010203");
+    assert!(!claim().acts_like(&Allocation { address, ..claim() }));
+}
+
+#[test]
+fn only_an_unknown_tag_marks_a_service_as_newer() {
+    let grasp = |section: &str| {
+        let payload = [codec::encode(&Service { mode: Mode::Global, spec: hello() }), bytes(section)].concat();
+        let stamp = Stamp::from(Context { author: ACTOR, asker: Asker::default(), seen: vec![(ACTOR, 5)], below: 0 });
+        WireVersion::CURRENT.grasp(&Record::write(RecordId::service(&service_key()), stamp, Hlc(5), Some(&payload)))
+    };
+    assert_eq!(grasp(""), Grasp::Whole);
+    assert_eq!(grasp("eeeeef0101050000000001"), Grasp::Whole, "a known tag");
+    assert_eq!(grasp(UNKNOWN_TAG), Grasp::Part);
+    assert_eq!(grasp("eeeeef0201050000000001c80107"), Grasp::Part, "an unknown tag after a known one");
+    assert_eq!(grasp("eeeeef010106000000000107"), Grasp::Part, "a known tag with a longer value");
 }
 
 #[test]
@@ -599,9 +684,6 @@ fn work_that_is_done() {
 #[test]
 fn what_runs() {
     let allocation = Allocation {
-        replica: replica(Slot::Number(2)),
-        revision: RevisionId(0xaabb),
-        epoch: Epoch(0x0001_0000_0002),
         reservation: Resources { cpu_milli: 250, memory_bytes: 1 << 20 },
         ports: vec![port()],
         ready_once: true,
@@ -611,15 +693,14 @@ fn what_runs() {
         restarts: 1,
         since: Wall(1_700_000_000_000),
         detail: "ok".into(),
-        held: Tail::default(),
-        learnt: Behind::default(),
+        ..Allocation::pending(replica(Slot::Number(2)), RevisionId(0xaabb), Epoch(0x0001_0000_0002))
     };
     let plain = "0473686f70037765620002fbbbaafd0200000001000000fafc000010000104687474700050fb901f010103010100007f0000010104687474700050fb901f0101fd0068e5cf8b010000026f6b";
     golden(&allocation, plain);
-    let learnt = Behind(Resources { cpu_milli: 150, memory_bytes: 0 });
+    let learnt = Resources { cpu_milli: 150, memory_bytes: 0 };
     golden(&Allocation { learnt, ..allocation.clone() }, &format!("{plain}03049600"));
     let held = Held { devices: vec![DeviceHold { unit: 3, milli: 500 }], ..Held::default() };
-    let held = Tail(held.boxed());
+    let held = held.boxed();
     golden(&Allocation { held, learnt, ..allocation }, &format!("{plain}020100000103fbf40103049600"));
     golden(&vec![Slot::Number(1), Slot::Node(NODE), Slot::Run(9, 2)], "0300010111111111111111111111111111111111020902");
     golden(&Phase::ALL.to_vec(), "080001020304050607");
@@ -629,11 +710,11 @@ fn what_runs() {
         reason,
         count: 2,
         until: Wall(1_700_000_000_000),
-        holder: Tail(None),
+        holder: None,
     };
     golden(&refusal(RefusalReason::StartFailed("no".into())), "0473686f700377656200020100026e6f02fd0068e5cf8b010000");
     golden(&refusal(RefusalReason::PortTaken(80)), "0473686f7003776562000201045002fd0068e5cf8b010000");
-    let held = Refusal { holder: Tail(Some(PortHolder::OwnDns)), ..refusal(RefusalReason::PortTaken(80)) };
+    let held = Refusal { holder: Some(PortHolder::OwnDns), ..refusal(RefusalReason::PortTaken(80)) };
     golden(&held, "0473686f7003776562000201045002fd0068e5cf8b010000020100");
     let holders = vec![
         PortHolder::PreviousContainer("a".into()),
@@ -651,7 +732,6 @@ fn what_runs() {
 #[test]
 fn who_belongs() {
     let header = NodeHeader {
-        name: NodeName::new("n1").unwrap(),
         addresses: vec![SocketAddr::new(IpAddr::V6(Ipv6Addr::LOCALHOST), 7400)],
         service_address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
         labels: BTreeMap::from([("zone".into(), "a".into())]).into(),
@@ -661,22 +741,21 @@ fn who_belongs() {
         version: "0.1.0".into(),
         certificate: CertificateInfo { holds: 7, shows: 6, until: Wall(5) },
         adopted: vec![AllocId(9)],
-        supply: Tail::default(),
-        later: Behind::default(),
+        ..header()
     };
     let plain = "026e31010100000000000000000000000000000001fbe81c000a00000101047a6f6e650161fba00ffd0000000002000000020001056c696e757805616d64363405302e312e300706050109";
     golden(&header, plain);
-    let later = Behind(HeaderLater { flaps: Flaps { count: 2, last: Wall(5) }, ..HeaderLater::default() });
-    golden(&NodeHeader { later: later.clone(), ..header.clone() }, &format!("{plain}03040205"));
+    let flaps = Flaps { count: 2, last: Wall(5) };
+    golden(&NodeHeader { flaps, ..header.clone() }, &format!("{plain}03040205"));
     let address = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
-    let addresses = Tail(HostAddresses { all: vec![address], closed: vec![address] });
-    let with_addresses = Behind(HeaderLater { addresses, ..HeaderLater::default() });
+    let host_addresses = HostAddresses { all: vec![address], closed: vec![address] };
     let listed = "03040000020100cb0071070100cb007107";
-    golden(&NodeHeader { later: with_addresses, ..header.clone() }, &format!("{plain}{listed}"));
+    golden(&NodeHeader { host_addresses, ..header.clone() }, &format!("{plain}{listed}"));
     assert_eq!(codec::decode::<Flaps>(&bytes(&listed[4..8])), Ok(Flaps::default()), "the first format reads this far");
-    let came = Presence { came: Some(Epoch(7)), ..Presence::default() };
-    let supply = Tail(Supply { presence: Tail(came), ..Supply::default() });
-    golden(&NodeHeader { supply, later, ..header }, &format!("{plain}0200000002010703040205"));
+    golden(
+        &NodeHeader { rebalancing_since: Some(Epoch(7)), flaps, ..header },
+        &format!("{plain}0200000002010703040205"),
+    );
     let entry = RosterEntry {
         node: NODE,
         name: NodeName::new("n1").unwrap(),

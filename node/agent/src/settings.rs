@@ -54,6 +54,8 @@ pub struct Settings {
     pub allocatable: Resources,
     /// What to give besides: processes, disk, devices.
     pub supply: Supply,
+    /// An address of the other family at which its workloads' ports can be reached too.
+    pub second_address: Option<IpAddr>,
     /// The GPUs that were found, by number; none where they are declared instead.
     pub gpus: Vec<Gpu>,
     /// How long this node's certificates are good; they are renewed in their last third.
@@ -107,6 +109,7 @@ impl Settings {
             labels: BTreeMap::new(),
             allocatable: Resources::default(),
             supply: Supply::default(),
+            second_address: None,
             gpus: Vec::new(),
             certificate_lifetime: dunlin_net::CERTIFICATE_LIFETIME,
             ports: 20_000..=20_100,

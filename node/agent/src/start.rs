@@ -18,7 +18,7 @@ use dunlin_dns::DnsError;
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
-use dunlin_gossip::model::{Behind, NodeHeader, NodeName, RosterEntry, Tail};
+use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
 use dunlin_net::{Asking, Net, NetConfig, NetError};
@@ -350,7 +350,7 @@ async fn workloads(
         LockError::Io { data: closed.unwrap_or_else(|| settings.data_dir.clone()), source }
     })?;
     names.serve_containers(drivers.bridge());
-    for own in [Some(own), *settings.supply.presence.second_address].into_iter().flatten() {
+    for own in [Some(own), settings.second_address].into_iter().flatten() {
         names.serve_others(settings, own);
     }
     Ok((names, drivers))
@@ -429,7 +429,6 @@ fn core(
     let me = membership.keys.id();
     let name = settings.name.clone().or_else(|| own_name(&loaded.records, me)).unwrap_or_else(host::name);
     let header = NodeHeader {
-        name,
         addresses: vec![at],
         service_address: at.ip(),
         labels: settings.labels.clone().into(),
@@ -438,9 +437,10 @@ fn core(
         platform: host::platform(),
         version: env!("CARGO_PKG_VERSION").into(),
         certificate: membership.credentials.info(),
-        adopted: Vec::new(),
-        supply: Tail(settings.supply.clone()),
-        later: Behind(addresses::for_header(settings, at.ip())),
+        supply: settings.supply.clone(),
+        second_address: settings.second_address,
+        host_addresses: addresses::for_header(settings, at.ip()),
+        ..NodeHeader::named(name)
     };
     let config = NodeConfig {
         me,

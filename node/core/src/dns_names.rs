@@ -213,7 +213,7 @@ fn instance_on(known: &Known, node: NodeId, alloc: &Allocation) -> Option<Instan
         doubtful: known.state == Some(MemberState::Suspect) && !planted(Bug::SuspectAnswered),
         revision: alloc.revision,
         address: endpoint.instance.unwrap_or(endpoint.node),
-        second: header.and_then(|header| *header.supply.presence.second_address),
+        second: header.and_then(|header| header.second_address),
         ports,
     })
 }
@@ -235,7 +235,7 @@ fn node_change(view: &View, node: NodeId) -> NameChange {
             node,
             name: header.name.clone(),
             address: (known.state != Some(MemberState::Down)).then_some(header.service_address),
-            second: header.supply.presence.second_address.filter(|_| known.state != Some(MemberState::Down)),
+            second: header.second_address.filter(|_| known.state != Some(MemberState::Down)),
             labels: header.labels.clone().into(),
         },
         None => NameChange::NodeGone(node),
@@ -247,7 +247,7 @@ fn about(view: &View, service: &ServiceKey, force: &InForce) -> About {
     let kept = view.kept(service).map(|(revision, kept)| (revision, &kept.service));
     let all = kept.chain([(force.revision, &force.service)]);
     let labels = all.map(|(revision, service)| {
-        let mut labels = service.spec.labels().clone();
+        let mut labels = service.spec.labels.clone();
         // Whoever may ask for names need not learn which images run.
         labels.remove(crate::images::WRITTEN_LABEL);
         (revision, labels)
@@ -256,7 +256,7 @@ fn about(view: &View, service: &ServiceKey, force: &InForce) -> About {
     let kind = force.service.mode.kind();
     // Each run of a cron service has slots of its own.
     let replicas = force.service.mode.count().filter(|_| kind != ServiceKind::Cron).unwrap_or(0);
-    About { kind, labels, naming: force.service.spec.naming(), replicas }
+    About { kind, labels, naming: force.service.spec.naming, replicas }
 }
 
 fn service_change(view: &View, service: &ServiceKey) -> NameChange {
@@ -279,7 +279,7 @@ mod tests {
     use core::net::Ipv4Addr;
 
     use dunlin_gossip::model::{
-        Epoch, Mode, Phase, Protocol, PublishedPort, Service, ServiceName, ServiceSpec, StackName, Tail, Workload,
+        Epoch, Mode, Phase, Protocol, PublishedPort, Service, ServiceName, ServiceSpec, StackName, Workload,
     };
     use dunlin_gossip::rng::Seed;
     use dunlin_gossip::time::Wall;
@@ -380,7 +380,7 @@ mod tests {
     fn what_runs_on_a_node_whose_first_address_changes_has_the_second_still() {
         let (mut view, mut header) = (ready_on(MemberState::Alive), test_node::header());
         let second = Some(IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 1_u16]));
-        header.supply.presence.second_address = Tail(second);
+        header.second_address = second;
         let mut moves = |view: &mut View, to: IpAddr| {
             header.service_address = to;
             view.set_header(ONE, Some(Arc::new(header.clone())));

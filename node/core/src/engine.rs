@@ -146,8 +146,8 @@ impl Node {
     ) -> Self {
         let me = config.me;
         let share = Share::new(config.rebalance, &gossip, me, now);
-        config.header.supply.presence.came = share.begun();
-        config.header.later.0.flaps = holddown::at_boot(&gossip, me, config.crashed);
+        config.header.rebalancing_since = share.begun();
+        config.header.flaps = holddown::at_boot(&gossip, me, config.crashed);
         view.set_header(me, Some(Arc::new(config.header.clone())));
         let start = Start::new(&gossip, me, now);
         let majority = Majority::new(gossip.state(), me, now);

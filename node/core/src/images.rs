@@ -192,7 +192,7 @@ impl Pinning {
             match (digest, &mut service.spec.workload) {
                 (Some(digest), Workload::Docker(container)) => {
                     container.image = format!("{}@{digest}", image.tagged());
-                    let labels = &mut service.spec.placing.tolerance.demand.standing.besides.labels;
+                    let labels = &mut service.spec.labels;
                     labels.insert(WRITTEN_LABEL.to_string(), written);
                 }
                 (None, _) | (_, Workload::Exec(_)) => by_tag.extend([written]),
@@ -228,7 +228,7 @@ fn unpinned(spec: &ServiceSpec) -> Option<&str> {
 /// The image of a container as its file names it.
 #[must_use]
 pub fn as_written<'a>(spec: &'a ServiceSpec, image: &'a Image) -> &'a str {
-    spec.labels().get(WRITTEN_LABEL).unwrap_or(&image.image)
+    spec.labels.get(WRITTEN_LABEL).unwrap_or(&image.image)
 }
 
 /// The digest of a specification's image, if it has one.

@@ -23,8 +23,6 @@ pub(crate) const WALL: Wall = Wall(1_700_000_000_000);
 /// What it says of itself.
 pub(crate) fn header() -> NodeHeader {
     NodeHeader {
-        name: NodeName::new("a").expect("a name"),
-        addresses: Vec::new(),
         service_address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         labels: Default::default(),
         allocatable: Resources { cpu_milli: 4_000, memory_bytes: 8 << 30 },
@@ -32,9 +30,7 @@ pub(crate) fn header() -> NodeHeader {
         platform: Platform { os: "linux".to_string(), arch: "amd64".to_string() },
         version: "0".to_string(),
         certificate: Default::default(),
-        adopted: Vec::new(),
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new("a").expect("a name"))
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn reserved(node: &Node, of: NodeId) -> Resources {
 /// The same without what these have only learnt to reserve, which keeps nothing away.
 pub(crate) fn stated(node: &Node, of: NodeId) -> Resources {
     let claims = node.view().nodes().get(&of).into_iter().flat_map(|known| known.allocations.values());
-    let learnt = claims.filter(|claim| claim.holds_room()).map(|claim| claim.learnt.0);
+    let learnt = claims.filter(|claim| claim.holds_room()).map(|claim| claim.learnt);
     reserved(node, of).minus(&learnt.fold(Resources::default(), |sum, learnt| sum.plus(&learnt)))
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn is_banned(node: &Node, replica: &ReplicaKey, on: NodeId) -> Option
     let force = node.view().wanted(replica).filter(|force| force.service.mode.cron().is_none())?;
     let spec = &force.service.spec;
     let candidate = node.view().candidates().into_iter().find(|candidate| candidate.node == on)?;
-    let taint = candidate.orders.taint_against(&spec.placing.tolerance.taints, Some(TaintEffect::NoExecute));
+    let taint = candidate.orders.taint_against(&spec.placing.tolerations, Some(TaintEffect::NoExecute));
     let misfit = || placement::misfit(&Waiting { replica, spec, refused_by: &[] }, &candidate);
     let violated = || misfit().filter(|misfit| matches!(misfit, Misfit::Constraint(_)));
     taint.map(ToString::to_string).or_else(|| violated().map(|misfit| misfit.to_string()))

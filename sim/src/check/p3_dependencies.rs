@@ -10,7 +10,7 @@ use crate::world::workload::Behaviour;
 
 /// True if a service may have to wait for others before anybody begins it as it is wanted.
 pub(super) fn waits(world: &World, key: &ServiceKey, service: &Service) -> bool {
-    let (after, version) = (&service.spec.starting().after, Behaviour::of(&service.spec.workload).version);
+    let (after, version) = (&service.spec.depends_on, Behaviour::of(&service.spec.workload).version);
     if after.is_empty() || has_begun(world, key, version) {
         return false;
     }

@@ -194,7 +194,7 @@ pub(super) fn room(world: &World, host: &Host) -> Resources {
 /// What less important replicas hold on a host: that is room, where nothing else is.
 fn below(world: &World, host: &Host, priority: i32) -> Resources {
     let gives_way = |line: &&ServiceLine| {
-        let bound = line.model.as_ref().map(|service| service.spec.demand().standing.preemptible);
+        let bound = line.model.as_ref().map(|service| service.spec.placing.preemptible);
         line.priority < priority && bound.is_none_or(|bound| bound.by(priority))
     };
     let lines = world.scenario.services.iter().filter(gives_way);

@@ -164,7 +164,7 @@ end: 60s
         check(&mut world, 0, &replica);
         let last = |world: &World| world.checks.violations.last().map(|v| v.detail.clone()).unwrap_or_default();
         assert!(last(&world).contains("1500 of 1000 parts of gpu 0"), "{}", last(&world));
-        world.hosts[0].supply.0.further.pids = 80;
+        world.hosts[0].supply.further.pids = 80;
         check(&mut world, 0, &replica);
         assert!(world.checks.violations.iter().any(|v| v.detail.contains("pids: 90")), "{}", last(&world));
         Ok(())

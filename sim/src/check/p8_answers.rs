@@ -41,7 +41,7 @@ pub(crate) fn check(world: &mut World, no: HostNo) {
 fn is_reachable(world: &World, service: &ServiceKey) -> bool {
     let line = world.scenario.services.iter().find(|line| line.name == service.service.as_str());
     let Some(spec) = line.and_then(|line| line.model.as_ref()).map(|model| &model.spec) else { return true };
-    !spec.ports.is_empty() && spec.demand().local.is_empty()
+    !spec.ports.is_empty() && spec.local_ports.is_empty()
 }
 
 /// The addresses of the hosts that its core told; none if one of them is a host no more.

@@ -38,8 +38,6 @@ pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Servic
     Service {
         mode,
         spec: ServiceSpec {
-            workload: behaviour.workload(),
-            environment: BTreeMap::new(),
             ports: vec![PortSpec { name: "http".to_owned(), target: None, published: None, protocol: Protocol::Tcp }],
             health: Some(HealthCheck {
                 probe: Probe::Http { port: "http".to_owned(), path: "/".to_owned() },
@@ -60,8 +58,7 @@ pub(crate) fn service(line: &ServiceLine, version: u64, replicas: u32) -> Servic
             constraints: Vec::new(),
             priority: line.priority,
             prefer: if behaviour.lone { Prefer::Majority } else { Prefer::Ready },
-            placing: Default::default(),
-            later: Default::default(),
+            ..ServiceSpec::bare(behaviour.workload())
         },
     }
 }

@@ -142,7 +142,7 @@ impl World {
                     (1..=*replicas).map(move |n| ReplicaKey { service: service.clone(), slot: Slot::Number(n) })
                 };
                 // What goes after others takes as long as these.
-                let is_first = |key: &ServiceKey| services[&key.service].spec.starting().after.is_empty();
+                let is_first = |key: &ServiceKey| services[&key.service].spec.depends_on.is_empty();
                 let is_timed = |key: &ServiceKey| matches!(mode(key), Some(Mode::Replicated(_))) && is_first(key);
                 let counts = counts.iter().filter(|(key, _)| is_timed(key));
                 self.truth.deploying(self.now, version, counts.flat_map(slots).collect());

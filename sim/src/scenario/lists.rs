@@ -33,7 +33,7 @@ pub(super) fn nodes(value: Value<'_>) -> Result<Vec<NodeLine>, String> {
             count: 1,
             name: place.name,
             capacity: host.header.allocatable,
-            supply: host.header.supply.0,
+            supply: host.header.supply,
             labels,
             zone: zones.get(&place.zone).copied(),
             ordered: Ordered::default(),

@@ -32,7 +32,7 @@ pub(super) fn bare(mut service: Service) -> Service {
     }
     service.spec.workload = Workload::program("simulated");
     // What is left out of others is part of their revisions.
-    service.spec.later.0.starting.0.after.iter_mut().for_each(|first| first.revision = None);
+    service.spec.depends_on.iter_mut().for_each(|first| first.revision = None);
     service
 }
 
@@ -88,6 +88,10 @@ fn whole(service: &Service, rollout: &RolloutPolicy) -> Json {
     let json = |of: Result<Json, serde_json::Error>| of.unwrap_or_else(|e| unreachable!("a model is JSON: {e}"));
     let mut all = json(serde_json::to_value(&service.spec));
     if let Json::Object(fields) = &mut all {
+        // JSON omits these while they have their default. Null marks them as known keys.
+        for name in ServiceSpec::EXTENSIONS {
+            fields.entry(*name).or_insert(Json::Null);
+        }
         fields.insert(MODE.to_owned(), json(serde_json::to_value(service.mode)));
         fields.insert(ROLLOUT.to_owned(), json(serde_json::to_value(rollout)));
     }
@@ -105,6 +109,9 @@ pub(super) fn read(value: &Value<'_>) -> Result<(Service, RolloutPolicy), String
         return Err(value.refuse(&format!("has no key {key}; keys here are {}", keys.join(", "))));
     }
     let mut all = patched(known, patch);
+    if let Json::Object(fields) = &mut all {
+        fields.retain(|key, value| !value.is_null() || !ServiceSpec::EXTENSIONS.contains(&key.as_str()));
+    }
     let mut part = |key: &str| all.as_object_mut().and_then(|fields| fields.remove(key)).unwrap_or_default();
     let (mode, rollout) = (part(MODE), part(ROLLOUT));
     let bad = |e: serde_json::Error| value.refuse(&format!("is no specification of a service: {e}"));
@@ -158,7 +165,7 @@ mod tests {
     use super::super::yaml::value;
     use super::*;
     use dunlin_core::jobs::cron::parse as calendar;
-    use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol, Tail};
+    use dunlin_gossip::model::{Affinity, Constraint, ConstraintOp, Job, PortSpec, Protocol};
 
     fn particular() -> Service {
         let mut service = ordinary();
@@ -173,9 +180,9 @@ mod tests {
         service.spec.placing.spread = vec!["zone".to_owned()];
         service.spec.placing.affinities =
             vec![Affinity { stack: None, service: name, label: None, anti: true, weight: Some(3) }];
-        let Tail(placing) = &mut service.spec.placing;
-        placing.tolerance.demand.firm_cpu = true;
+        service.spec.firm_cpu = true;
         service.spec.limits.memory_bytes = 7;
+        service.spec.networks.container_name = Some("front".to_owned());
         service
     }
 

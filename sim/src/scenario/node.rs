@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 
-use dunlin_gossip::model::{DeviceGroup, Further, NodeName, Resources, Supply, Tail, Taint};
+use dunlin_gossip::model::{DeviceGroup, Further, NodeName, Resources, Supply, Taint};
 
 use super::model::quoted;
 use super::parse::small;
@@ -70,7 +70,6 @@ impl NodeLine {
                 disk_bytes: map.maybe("disk", 0, |v| v.bytes())?,
             },
             devices: map.maybe("devices", Vec::new(), |v| v.list()?.into_iter().map(devices).collect())?,
-            ..Supply::default()
         };
         let labels = map.maybe("labels", BTreeMap::new(), |v| {
             v.map()?.all().map(|(key, value)| Ok((key, value.text()?))).collect::<Result<_, String>>()
@@ -96,7 +95,7 @@ impl NodeLine {
         }];
         parts.extend(self.zone.map(|zone| format!("zone: {}", zone_letter(zone))));
         parts.push(format!("cpu-milli: {}, memory: {}MiB", self.capacity.cpu_milli, self.capacity.memory_bytes >> 20));
-        let Supply { further, devices, presence: _ } = &self.supply;
+        let Supply { further, devices } = &self.supply;
         parts.extend((further.pids > 0).then(|| format!("pids: {}", further.pids)));
         parts.extend((further.disk_bytes > 0).then(|| format!("disk: {}MiB", further.disk_bytes >> 20)));
         if !devices.is_empty() {
@@ -123,10 +122,6 @@ impl NodeLine {
         let mut labels = self.labels.clone();
         labels.entry(ZONE.to_owned()).or_insert_with(|| zone_letter(zone).to_string());
         labels
-    }
-
-    pub(crate) fn supply(&self) -> Tail<Supply> {
-        Tail(self.supply.clone())
     }
 }
 

@@ -9,13 +9,13 @@ use dunlin_core::{Counts, Node};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::{ClusterId, Generation, NodeId};
-use dunlin_gossip::model::{AllocId, DriverKind, NodeHeader, NodeName, Platform, Resources, RosterEntry, Supply, Tail};
+use dunlin_gossip::model::{AllocId, DriverKind, NodeHeader, NodeName, Platform, Resources, RosterEntry, Supply};
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::WireVersion;
 use dunlin_names::Zone;
 
-use crate::scenario::{NodeLine, Scenario};
+use crate::scenario::Scenario;
 use crate::world::clock::Clock;
 use crate::world::disk::Disk;
 use crate::world::event::Event;
@@ -76,7 +76,7 @@ pub(crate) struct Host {
     pub(crate) capacity: Resources,
     /// What the scenario says of it besides, if it lists its hosts.
     pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) supply: Tail<Supply>,
+    pub(crate) supply: Supply,
     /// What it was called at first, if it has a name of its own.
     own_name: Option<NodeName>,
     pub(crate) timing: Timing,
@@ -142,7 +142,7 @@ impl Host {
             address: IpAddr::V4(Ipv4Addr::new(10, a, b, c)),
             capacity: line.map_or(scenario.capacity, |line| line.capacity),
             labels: line.map_or_else(BTreeMap::new, |line| line.labels_in(scenario.zone_of(no))),
-            supply: line.map(NodeLine::supply).unwrap_or_default(),
+            supply: line.map(|line| line.supply.clone()).unwrap_or_default(),
             own_name,
             clock,
             timing: scenario.timing(),
@@ -284,7 +284,6 @@ impl Host {
             me: self.id,
             cluster,
             header: NodeHeader {
-                name: self.name.clone(),
                 addresses: vec![SocketAddr::new(self.address, 7400)],
                 service_address: self.address,
                 labels: self.labels.clone().into(),
@@ -293,9 +292,8 @@ impl Host {
                 platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
                 version: format!("0.{}.0", self.wire.0),
                 certificate: Default::default(),
-                adopted: Vec::new(),
                 supply: self.supply.clone(),
-                later: Default::default(),
+                ..NodeHeader::named(self.name.clone())
             },
             wire: self.wire,
             timing: self.timing,

@@ -307,12 +307,9 @@ impl Site {
 
     /// The record of a claim; none if the node has no port for it.
     fn claim(&mut self, replica: &ReplicaKey, force: &InForce, devices: Vec<DeviceHold>) -> Option<Record> {
-        let specs = &force.service.spec.ports;
         let none = BTreeSet::new();
         let range = &self.config.port_range;
-        let ports =
-            rules::choose_ports((specs, force.service.spec.demand()), replica, self.node, range, &self.ports, &none)
-                .ok()?;
+        let ports = rules::choose_ports(&force.service.spec, replica, self.node, range, &self.ports, &none).ok()?;
         self.ports.extend(ports.iter().map(|port| (port.protocol, port.outer)));
         let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
         let (id, mut claim) = rules::first(self.node, replica, force, ports, devices, epoch, self.wall);

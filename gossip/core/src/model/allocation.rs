@@ -4,11 +4,11 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Behind, Held, PortHolder, PortSpec, Protocol, Relieved, ReplicaKey, Resources, RevisionId, Tail};
+use super::{Held, PortHolder, PortSpec, Protocol, Relieved, ReplicaKey, Resources, RevisionId};
 use crate::canary::{Bug, planted};
 use crate::hash::{hash64, mix};
 use crate::id::NodeId;
@@ -159,7 +159,7 @@ pub struct Endpoint {
 }
 
 /// The payload of an allocation's record: the claim and what became of it. Written only by its node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Allocation {
     /// Which replica.
     pub replica: ReplicaKey,
@@ -186,14 +186,39 @@ pub struct Allocation {
     /// The last thing worth telling a person (exit code, probe failure), empty when all is well.
     pub detail: String,
     /// What counts against the node besides `reservation`.
-    #[serde(default)]
-    pub held: Tail<Option<Box<Held>>>,
+    pub held: Option<Box<Held>>,
+    /// The allocation that it replaces, if its node took it to rebalance.
+    pub relieves: Option<Box<Relieved>>,
     /// What of `reservation` nobody stated, and its node has learnt from use: it makes way for what fits nowhere else.
-    #[serde(default)]
-    pub learnt: Behind<Resources>,
+    pub learnt: Resources,
+    /// The address of its container in the service network.
+    pub address: Option<Ipv4Addr>,
 }
 
 impl Allocation {
+    /// A new claim that reserves and holds nothing, as the base of a struct literal.
+    #[must_use]
+    pub fn pending(replica: ReplicaKey, revision: RevisionId, epoch: Epoch) -> Self {
+        Self {
+            replica,
+            revision,
+            epoch,
+            reservation: Resources::default(),
+            ports: Vec::new(),
+            ready_once: false,
+            phase: Phase::Pending,
+            ready: false,
+            endpoint: None,
+            restarts: 0,
+            since: Wall::default(),
+            detail: String::new(),
+            held: None,
+            relieves: None,
+            learnt: Resources::default(),
+            address: None,
+        }
+    }
+
     /// True while its reservation counts: everything that has not ended for good.
     #[must_use]
     pub fn holds_room(&self) -> bool {
@@ -204,12 +229,6 @@ impl Allocation {
         }
     }
 
-    /// Whom its node relieves by it, if it was taken for that node's share.
-    #[must_use]
-    pub fn relieved(&self) -> Option<&Relieved> {
-        self.held.as_ref().and_then(|held| held.relieves.as_deref())
-    }
-
     /// True if two records of one allocation differ in nothing but what only people read.
     #[must_use]
     pub fn acts_like(&self, other: &Self) -> bool {
@@ -218,6 +237,8 @@ impl Allocation {
             && self.epoch == other.epoch
             && (self.reservation, self.learnt) == (other.reservation, other.learnt)
             && self.held == other.held
+            && self.relieves == other.relieves
+            && self.address == other.address
             && self.ports == other.ports
             && self.phase == other.phase
             && (self.ready, self.ready_once) == (other.ready, other.ready_once)
@@ -259,7 +280,7 @@ impl fmt::Display for RefusalReason {
 }
 
 /// The payload of a refusal's record, keyed by (node, replica): takes the node out of the candidates for a while.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
     /// What it refuses.
     pub replica: ReplicaKey,
@@ -272,6 +293,5 @@ pub struct Refusal {
     /// Until when (the refuser's wall clock; observers count the rest on their own monotonic clock).
     pub until: Wall,
     /// The holder of the port, if the reason is a taken port and the driver found it.
-    #[serde(default)]
-    pub holder: Tail<Option<PortHolder>>,
+    pub holder: Option<PortHolder>,
 }

@@ -3,11 +3,10 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllocId, Epoch, Tail};
+use super::AllocId;
 use crate::id::NodeId;
 
 /// Shares of one device: a whole one has so many.
@@ -68,26 +67,12 @@ pub struct DeviceGroup {
 }
 
 /// What a node has besides cpu and memory.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Supply {
     /// Amounts.
     pub further: Further,
     /// Devices, numbered through in this order from 0.
     pub devices: Vec<DeviceGroup>,
-    /// Of a header, which has no other place for fields that came later.
-    #[serde(default)]
-    pub presence: Tail<Presence>,
-}
-
-/// What a node says of itself besides.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Presence {
-    /// The node takes its share of what ran before it came, which was at this epoch. None: it has it, or there is none for it. So
-    /// an agent that starts anew goes on with that.
-    pub came: Option<Epoch>,
-    /// Its workloads' ports can be reached there too: an address of the other family.
-    #[serde(default)]
-    pub second_address: Tail<Option<IpAddr>>,
 }
 
 impl Supply {
@@ -120,15 +105,12 @@ pub struct DeviceHold {
 }
 
 /// What a claim holds besides cpu and memory.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Held {
     /// Amounts.
     pub further: Further,
     /// Devices.
     pub devices: Vec<DeviceHold>,
-    /// Of a claim, which has no other place for fields that came later: whom its node relieves by it.
-    #[serde(default)]
-    pub relieves: Tail<Option<Box<Relieved>>>,
 }
 
 /// A node that came takes a replica from another for its share.

@@ -25,16 +25,10 @@ impl HostAddresses {
 }
 
 impl NodeHeader {
-    /// The addresses of the node's host. An agent of an earlier version reports none.
-    #[must_use]
-    pub fn host_addresses(&self) -> &HostAddresses {
-        &self.later.0.addresses
-    }
-
     /// True if the node's host has this address.
     #[must_use]
     pub fn has_address(&self, address: IpAddr) -> bool {
-        self.service_address == address || self.host_addresses().all.contains(&address)
+        self.service_address == address || self.host_addresses.all.contains(&address)
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! No behaviour beyond validation and ordering. These types are what records carry as payload (through
 //! [`codec`](crate::wire::codec)), so a change of any of them is a change of format: golden bytes guard them.
+//! `docs/src/design/versions.md` says how to add a field.
 
 mod allocation;
 mod container;
 mod cron;
-mod demand;
+mod dependency;
 mod device;
 mod engine;
 mod job;
@@ -19,13 +20,12 @@ mod orders;
 mod origin;
 mod peer;
 mod placing;
+mod ports;
 mod resources;
 mod rollout;
 mod roster;
 mod service;
 mod shipment;
-mod starting;
-mod tail;
 mod volume;
 mod voters;
 mod wave;
@@ -33,9 +33,9 @@ mod wave;
 pub use allocation::{AllocId, Allocation, Endpoint, Epoch, Phase, PublishedPort, Reach, Refusal, RefusalReason};
 pub use container::{ContainerFile, ContainerOption, Content, HostDevice, Logging, Ulimit};
 pub use cron::{Calendar, Cron, Missed, Overlap, ZoneName};
-pub use demand::{Besides, Demand, PortRange, Preemptible, Standing};
+pub use dependency::{Dependency, Until};
 pub use device::{
-    DeviceGroup, DeviceHold, DeviceRequest, Further, Held, MAX_DEVICES, Presence, Relieved, Supply, WHOLE, device_kind,
+    DeviceGroup, DeviceHold, DeviceRequest, Further, Held, MAX_DEVICES, Relieved, Supply, WHOLE, device_kind,
 };
 pub use engine::{BlockIo, CpuScheduling, EngineDevices, Hook};
 pub use job::{Finish, Job, ServiceKind};
@@ -46,14 +46,15 @@ pub use network::{
     Attachment, EndpointMode, NetworkName, NetworkRef, NodeNetwork, ServiceNetworks, SubnetClaim, TunnelInfo,
     TunnelKind,
 };
-pub use node::{CertificateInfo, DriverKind, Flaps, HeaderLater, NodeHeader, Platform};
+pub use node::{CertificateInfo, DriverKind, Flaps, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};
 pub use origin::Origin;
 pub use peer::{Peer, Shared, VolumesFrom};
-pub use placing::{Affinity, Placing, Skew, Strategy, Tolerance};
+pub use placing::{Affinity, Placing, Preemptible, Skew, Strategy};
+pub use ports::PortRange;
 pub use resources::Resources;
 pub use rollout::{
-    Attached, Canary, Failure, FailureAction, MAX_KEPT, Promotion, Rollout, RolloutPolicy, UpdateOrder, UpdatePolicy,
+    Canary, Failure, FailureAction, MAX_KEPT, Promotion, Rollout, RolloutPolicy, UpdateOrder, UpdatePolicy,
 };
 pub use roster::{Removal, RemovalKind, RosterEntry, Token, TokenId};
 pub use service::{
@@ -61,8 +62,6 @@ pub use service::{
     RestartPolicy, RevisionId, Service, ServiceSpec, StackManifest, StopPolicy, Workload,
 };
 pub use shipment::{EntryKind, FileBytes, FileTree, Purpose, Shipment, TreeEntry};
-pub use starting::{Dependency, Later, Starting, Until};
-pub use tail::{Behind, Tail};
 pub use volume::{Home, HostPath, Mount, MountSource, Volume, VolumeName};
 pub use voters::{Accepted, Ballot, MAX_VOTERS, Promised, VoterList};
 pub use wave::{Outcome, Share, Verdict, Wave, Waves};

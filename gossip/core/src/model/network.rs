@@ -138,7 +138,7 @@ pub struct TunnelInfo {
 }
 
 /// The part of a node's header that the service network needs. A node without it takes no part.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeNetwork {
     /// Its tunnel. The agent sets this.
     pub tunnel: TunnelInfo,

@@ -2,11 +2,11 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::{IpAddr, SocketAddr};
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllocId, Behind, HostAddresses, NodeName, Resources, Supply, Tail};
+use super::{AllocId, Epoch, HostAddresses, NodeName, NodeNetwork, Resources, Supply};
 use crate::few::Few;
 use crate::time::Wall;
 
@@ -49,7 +49,7 @@ pub struct Flaps {
 }
 
 /// The payload of a node's header record. Written only by that node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeHeader {
     /// What people call it.
     pub name: NodeName,
@@ -73,19 +73,41 @@ pub struct NodeHeader {
     /// records of older generations are void.
     pub adopted: Vec<AllocId>,
     /// What its allocations may reserve besides.
-    #[serde(default)]
-    pub supply: Tail<Supply>,
-    /// The fields behind the tails.
-    #[serde(default)]
-    pub later: Behind<HeaderLater>,
+    pub supply: Supply,
+    /// The epoch at which the node joined, while it still takes its share of the replicas that ran before. A restarted agent
+    /// continues from it.
+    pub rebalancing_since: Option<Epoch>,
+    /// An address of the other family than `service_address`, at which its workloads' ports can be reached too.
+    pub second_address: Option<IpAddr>,
+    /// How often it was lost recently. Placement avoids a node that is lost again and again.
+    pub flaps: Flaps,
+    /// The addresses of its host. An agent of an earlier version reports none.
+    pub host_addresses: HostAddresses,
+    /// Its part in the service network; none if it takes no part.
+    pub network: Option<NodeNetwork>,
 }
 
-/// The fields of a header that stand behind its tails.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct HeaderLater {
-    /// For all to read alike: placement holds back where a node is lost again and again.
-    pub flaps: Flaps,
-    /// The addresses of the node's host.
-    #[serde(default)]
-    pub addresses: Tail<HostAddresses>,
+impl NodeHeader {
+    /// A header with this name and every other field empty, as the base of a struct literal.
+    #[must_use]
+    pub fn named(name: NodeName) -> Self {
+        Self {
+            name,
+            addresses: Vec::new(),
+            service_address: Ipv4Addr::UNSPECIFIED.into(),
+            labels: Few::default(),
+            allocatable: Resources::default(),
+            drivers: Vec::new(),
+            platform: Platform { os: String::new(), arch: String::new() },
+            version: String::new(),
+            certificate: CertificateInfo::default(),
+            adopted: Vec::new(),
+            supply: Supply::default(),
+            rebalancing_since: None,
+            second_address: None,
+            flaps: Flaps::default(),
+            host_addresses: HostAddresses::default(),
+            network: None,
+        }
+    }
 }

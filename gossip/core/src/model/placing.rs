@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Demand, DeviceRequest, Further, ServiceKey, ServiceName, StackName, Tail, Toleration};
+use super::{DeviceRequest, Further, ServiceKey, ServiceName, StackName, Toleration};
 
 /// What the best of the candidates is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -63,8 +63,32 @@ pub struct Skew {
     pub most: u32,
 }
 
-/// What a specification asks for besides what the first format had.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// Who may end a replica to have its room, where nothing else has any.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Preemptible {
+    /// Whatever has a higher priority.
+    #[default]
+    ByHigher,
+    /// What has a higher priority, and at least this one.
+    From(i32),
+    /// Nothing.
+    Never,
+}
+
+impl Preemptible {
+    /// True if a priority that is higher than its own is high enough.
+    #[must_use]
+    pub const fn by(self, priority: i32) -> bool {
+        match self {
+            Self::ByHigher => true,
+            Self::From(least) => priority >= least,
+            Self::Never => false,
+        }
+    }
+}
+
+/// The placement rules of a specification.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placing {
     /// What it reserves besides cpu and memory.
     pub further: Further,
@@ -80,17 +104,10 @@ pub struct Placing {
     pub affinities: Vec<Affinity>,
     /// Limits of unevenness.
     pub skews: Vec<Skew>,
-    /// What it puts up with.
-    #[serde(default)]
-    pub tolerance: Tail<Tolerance>,
-}
-
-/// What a replica puts up with.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Tolerance {
-    /// Taints that do not keep it off.
-    pub taints: Vec<Toleration>,
-    /// What it asks of resources and ports besides.
-    #[serde(default)]
-    pub demand: Tail<Demand>,
+    /// Taints that do not keep a replica off a node.
+    pub tolerations: Vec<Toleration>,
+    /// Who may preempt a replica.
+    pub preemptible: Preemptible,
+    /// Rebalancing never moves a replica.
+    pub stays: bool,
 }

@@ -2,12 +2,11 @@
 //!
 //! None of it is part of a revision: to update more carefully is no new version of what runs.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ReplicaKey, RevisionId, ServiceName, Tail};
+use super::{ReplicaKey, RevisionId};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::time::{Duration, Wall};
@@ -143,7 +142,7 @@ pub struct Rollout {
 
 /// The value of a failure's register: a replica failed at the revision to which a rollout leads. Nobody takes it back; a new
 /// attempt makes it void.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     /// In which attempt.
     pub attempt: Hlc,
@@ -158,13 +157,5 @@ pub struct Failure {
     /// When.
     pub at: Wall,
     /// How many nodes there were then, if the slot is a node's own; 0: whoever says this did not know.
-    #[serde(default)]
-    pub among: Tail<u64>,
-}
-
-/// What belongs to a deploy besides its services: held as completely as these before anybody acts.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Attached {
-    /// The stamps of rollout registers, of services that have one.
-    pub rollouts: BTreeMap<ServiceName, Hlc>,
+    pub among: u64,
 }

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::NodeName;
 use crate::id::NodeId;
 use crate::time::Wall;
-use crate::wire::codec;
 
 /// A join token's public id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -48,7 +47,7 @@ pub enum RemovalKind {
 }
 
 /// The payload of a removal record.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Removal {
     /// Who.
     pub node: NodeId,
@@ -59,12 +58,11 @@ pub struct Removal {
     /// When.
     pub at: Wall,
     /// The token by which it had been admitted: the removal voids the admission, and the use stays used.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "codec::tail")]
     pub token: Option<TokenId>,
 }
 
 /// The value of a token's register. The secret itself is never replicated.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Token {
     /// Its id.
     pub id: TokenId,
@@ -79,6 +77,5 @@ pub struct Token {
     /// Not good from then on.
     pub expires: Wall,
     /// How many nodes it may admit; none means as many as there are.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "codec::tail")]
     pub uses: Option<u32>,
 }

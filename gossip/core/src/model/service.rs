@@ -8,8 +8,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attached, Behind, ContainerOption, Cron, Demand, HostIps, Job, Later, Naming, Placing, Resources, ServiceName,
-    Starting, Tail,
+    ContainerOption, Cron, Dependency, HostIps, Job, Naming, Placing, PortRange, Resources, ServiceName,
+    ServiceNetworks,
 };
 use crate::hlc::Hlc;
 use crate::time::Duration;
@@ -65,7 +65,7 @@ pub enum Mode {
 }
 
 /// What one replica is. Everything here is part of the revision.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceSpec {
     /// What to run.
     pub workload: Workload,
@@ -89,12 +89,30 @@ pub struct ServiceSpec {
     pub priority: i32,
     /// Which of two equal claims stays after a partition.
     pub prefer: Prefer,
-    /// What it asks of its place besides.
-    #[serde(default)]
-    pub placing: Tail<Placing>,
-    /// How names answer with it, and when its replicas begin.
-    #[serde(default)]
-    pub later: Behind<Later>,
+    /// Placement rules beyond `constraints`.
+    pub placing: Placing,
+    /// The most processes and threads of a replica; zero means no limit.
+    pub pids_limit: u64,
+    /// The author stated the reserved cpu, although it equals the default. Nodes do not learn another amount.
+    pub firm_cpu: bool,
+    /// The author stated the reserved memory, although it equals the default. Nodes do not learn another amount.
+    pub firm_memory: bool,
+    /// Ports whose number the node chooses from a range of the author's.
+    pub port_ranges: Vec<PortRange>,
+    /// Ports that are open to their own host only, as indexes into `ports`.
+    pub local_ports: Vec<u32>,
+    /// The host addresses that its ports ask for.
+    pub host_ips: HostIps,
+    /// Labels of its containers. DNS queries can select instances by them.
+    pub labels: BTreeMap<String, String>,
+    /// Settings of its DNS records.
+    pub naming: Naming,
+    /// Services of the same stack that start first, in order of name.
+    pub depends_on: Vec<Dependency>,
+    /// When an operator last restarted all replicas, in milliseconds since 1970; 0 if nobody did.
+    pub restarted_ms: u64,
+    /// The networks that it joins.
+    pub networks: ServiceNetworks,
 }
 
 impl ServiceSpec {
@@ -119,15 +137,24 @@ impl ServiceSpec {
             constraints: Vec::new(),
             priority: 0,
             prefer: Prefer::Ready,
-            placing: Tail::default(),
-            later: Behind::default(),
+            placing: Placing::default(),
+            pids_limit: 0,
+            firm_cpu: false,
+            firm_memory: false,
+            port_ranges: Vec::new(),
+            local_ports: Vec::new(),
+            host_ips: HostIps::default(),
+            labels: BTreeMap::new(),
+            naming: Naming::default(),
+            depends_on: Vec::new(),
+            restarted_ms: 0,
+            networks: ServiceNetworks::default(),
         }
     }
 }
 
 /// What runs a replica.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(from = "Written", into = "Written")]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Workload {
     /// A process of the host.
     Exec(Exec),
@@ -169,68 +196,6 @@ pub struct Image {
     pub options: Vec<ContainerOption>,
 }
 
-/// A workload as it is written, in records and JSON. What says nothing of its user or its container has the form that it always
-/// had.
-///
-/// The others are variants of their own, not fields that came later: a version that does not know them cannot read the
-/// specification, and runs nothing of it, where it would else run as root what shall not.
-#[derive(Serialize, Deserialize)]
-#[serde(rename = "Workload")]
-enum Written {
-    Exec {
-        argv: Vec<String>,
-        working_dir: Option<String>,
-    },
-    Docker {
-        image: String,
-        entrypoint: Option<Vec<String>>,
-        command: Option<Vec<String>>,
-        working_dir: Option<String>,
-    },
-    ExecAs {
-        argv: Vec<String>,
-        working_dir: Option<String>,
-        user: String,
-    },
-    DockerWith {
-        image: String,
-        entrypoint: Option<Vec<String>>,
-        command: Option<Vec<String>>,
-        working_dir: Option<String>,
-        options: Vec<ContainerOption>,
-    },
-}
-
-impl From<Workload> for Written {
-    fn from(workload: Workload) -> Self {
-        match workload {
-            Workload::Exec(Exec { argv, working_dir, user: None }) => Self::Exec { argv, working_dir },
-            Workload::Exec(Exec { argv, working_dir, user: Some(user) }) => Self::ExecAs { argv, working_dir, user },
-            Workload::Docker(Image { image, entrypoint, command, working_dir, options }) if options.is_empty() => {
-                Self::Docker { image, entrypoint, command, working_dir }
-            }
-            Workload::Docker(Image { image, entrypoint, command, working_dir, options }) => {
-                Self::DockerWith { image, entrypoint, command, working_dir, options }
-            }
-        }
-    }
-}
-
-impl From<Written> for Workload {
-    fn from(written: Written) -> Self {
-        match written {
-            Written::Exec { argv, working_dir } => Self::Exec(Exec { argv, working_dir, user: None }),
-            Written::ExecAs { argv, working_dir, user } => Self::Exec(Exec { argv, working_dir, user: Some(user) }),
-            Written::Docker { image, entrypoint, command, working_dir } => {
-                Self::Docker(Image { image, entrypoint, command, working_dir, options: Vec::new() })
-            }
-            Written::DockerWith { image, entrypoint, command, working_dir, options } => {
-                Self::Docker(Image { image, entrypoint, command, working_dir, options })
-            }
-        }
-    }
-}
-
 /// Transport protocol of a port.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Protocol {
@@ -262,38 +227,6 @@ pub struct PortSpec {
     pub published: Option<u16>,
     /// Protocol.
     pub protocol: Protocol,
-}
-
-impl ServiceSpec {
-    /// What it says of resources and ports beyond the first format.
-    #[must_use]
-    pub fn demand(&self) -> &Demand {
-        &self.placing.tolerance.demand
-    }
-
-    /// How names answer with it.
-    #[must_use]
-    pub fn naming(&self) -> Naming {
-        self.later.0.naming
-    }
-
-    /// When its replicas begin.
-    #[must_use]
-    pub fn starting(&self) -> &Starting {
-        &self.later.0.starting
-    }
-
-    /// The addresses of the host that its ports ask for.
-    #[must_use]
-    pub fn host_ips(&self) -> &HostIps {
-        &self.later.0.host_ips.0
-    }
-
-    /// Its labels.
-    #[must_use]
-    pub fn labels(&self) -> &BTreeMap<String, String> {
-        &self.demand().standing.besides.labels
-    }
 }
 
 impl PortSpec {
@@ -452,13 +385,12 @@ impl fmt::Display for Constraint {
 /// A node acts on a manifest once it holds each named service's record with this stamp or a later one. Of concurrent ones
 /// that of the newest deploy is in force: what changes one service writes the manifest as well, so that the stack outlives a
 /// concurrent removal, but says nothing of what else belongs to it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StackManifest {
     /// The stamp of the deploy that said what belongs to the stack.
     pub deployed: Hlc,
     /// Each service and the stamp of the batch that wrote its record.
     pub services: BTreeMap<ServiceName, Hlc>,
-    /// What else belongs to it.
-    #[serde(default)]
-    pub attached: Tail<Attached>,
+    /// The stamps of the rollout registers of services that have one. A node waits for these as it does for `services`.
+    pub rollouts: BTreeMap<ServiceName, Hlc>,
 }

@@ -11,7 +11,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Behind, Constraint, ConstraintOp, ContainerOption, NodeName, ServiceSpec, StackName, Tail, Workload};
+use super::{Constraint, ConstraintOp, ContainerOption, NodeName, ServiceSpec, StackName, Workload};
 use crate::hlc::Hlc;
 use crate::id::NodeId;
 use crate::limits::MAX_FOLDER;
@@ -61,7 +61,7 @@ impl fmt::Display for VolumeName {
 
 /// The value of a volume's register: the node that has its data. Of several that were written at the same time the
 /// least is in force: one with data, and of these the first, with which most was done.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Home {
     /// Since when.
     pub since: Hlc,
@@ -70,17 +70,15 @@ pub struct Home {
     /// The stack that made it; none: it was there before. The services that mount it may be gone.
     pub stack: Option<StackName>,
     /// Nothing that mounts it has started there yet, so that no data would be lost with it.
-    #[serde(default)]
-    pub vacant: Tail<bool>,
+    pub vacant: bool,
     /// What that node was called then. Once it does not belong any more, nothing else tells.
-    #[serde(default)]
-    pub name: Behind<Option<NodeName>>,
+    pub name: Option<NodeName>,
 }
 
 impl Ord for Home {
     fn cmp(&self, other: &Self) -> Ordering {
         let key = |home: &Self| (home.vacant, home.since, home.node);
-        key(self).cmp(&key(other)).then_with(|| (&self.stack, &self.name.0).cmp(&(&other.stack, &other.name.0)))
+        key(self).cmp(&key(other)).then_with(|| (&self.stack, &self.name).cmp(&(&other.stack, &other.name)))
     }
 }
 
@@ -126,7 +124,7 @@ impl ServiceSpec {
     pub fn home(&self, stack: &StackName, volume: &VolumeName, since: Hlc, node: NodeId) -> Home {
         let is_made = !self.external_volumes(stack).any(|external| external == *volume);
         let stack = is_made.then(|| stack.clone());
-        Home { since, node, stack, vacant: Tail(false), name: Behind(None) }
+        Home { since, node, stack, vacant: false, name: None }
     }
 }
 

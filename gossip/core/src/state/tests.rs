@@ -37,18 +37,14 @@ fn key(n: u8) -> RecordId {
 
 fn header(adopted: &[u64]) -> Vec<u8> {
     codec::encode(&NodeHeader {
-        name: NodeName::new("n").unwrap(),
-        addresses: Vec::new(),
         service_address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         labels: Default::default(),
         allocatable: Resources::default(),
-        drivers: Vec::new(),
         platform: Platform { os: "linux".into(), arch: "amd64".into() },
         version: "1".into(),
         certificate: Default::default(),
         adopted: adopted.iter().map(|id| AllocId(*id)).collect(),
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new("n").unwrap())
     })
 }
 

@@ -43,15 +43,15 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Puts the canonical bytes of a value behind others; none of a value that serde cannot express.
 pub(super) fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     let before = bytes.len();
-    if bincode::serde::encode_into_writer(value, Behind(bytes), bincode::config::standard()).is_err() {
+    if bincode::serde::encode_into_writer(value, Appender(bytes), bincode::config::standard()).is_err() {
         bytes.truncate(before);
     }
 }
 
 /// Writes behind what is there.
-struct Behind<'a>(&'a mut Vec<u8>);
+struct Appender<'a>(&'a mut Vec<u8>);
 
-impl bincode::enc::write::Writer for Behind<'_> {
+impl bincode::enc::write::Writer for Appender<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
         self.0.extend_from_slice(bytes);
@@ -73,19 +73,19 @@ pub(super) fn encode_small<'a, T: Serialize>(value: &T, room: &'a mut [u8]) -> &
 /// As the deserializer's, where there is a value and it cannot be read.
 pub fn tail<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let mut began = false;
-    match deserializer.deserialize_option(Tail { began: &mut began, value: PhantomData }) {
+    match deserializer.deserialize_option(TrailingOption { began: &mut began, value: PhantomData }) {
         // The bytes ended where the field would begin.
         Err(_) if !began => Ok(None),
         read => read,
     }
 }
 
-struct Tail<'a, T> {
+struct TrailingOption<'a, T> {
     began: &'a mut bool,
     value: PhantomData<T>,
 }
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Tail<'_, T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for TrailingOption<'_, T> {
     type Value = Option<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -3,16 +3,6 @@
 use super::{Class, Kind, RecordId};
 use crate::id::NodeId;
 
-impl Kind {
-    /// The voters ([`VoterList`](crate::model::VoterList)), one register for the cluster. Of several values that with the highest
-    /// version is in force.
-    pub const VOTERS: Self = Self(14);
-    /// What a node has accepted as the next list of voters ([`Accepted`](crate::model::Accepted)), while it is not known as chosen.
-    pub const ACCEPTED: Self = Self(41);
-    /// Which ballots about the list of voters a node may have answered ([`Promised`](crate::model::Promised)).
-    pub const PROMISED: Self = Self(42);
-}
-
 impl RecordId {
     /// The voters.
     #[must_use]

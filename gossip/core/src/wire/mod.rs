@@ -6,6 +6,7 @@
 pub mod codec;
 mod job;
 mod key;
+mod kind;
 mod majority;
 pub(crate) mod message;
 mod origin;
@@ -13,13 +14,15 @@ mod record;
 pub mod rehearsal;
 mod rollout;
 mod stamp;
+mod v1;
 mod version;
 mod volume;
 mod wave;
 
 pub use key::Key;
+pub use kind::Kind;
 pub use message::frame_class;
-pub use record::{Class, Kind, Record, RecordError, RecordId};
+pub use record::{Class, Record, RecordError, RecordId};
 pub use rollout::specification;
 pub use stamp::{Context, Stamp};
 pub use version::{Declared, Grasp, WireVersion};

@@ -3,11 +3,6 @@
 use super::{Class, Kind, RecordId};
 use crate::model::StackName;
 
-impl Kind {
-    /// Where a stack was deployed from ([`Origin`](crate::model::Origin)), key [`RecordId::origin`].
-    pub const ORIGIN: Self = Self(21);
-}
-
 impl RecordId {
     /// A stack's origin; the key is the stack's name.
     #[must_use]

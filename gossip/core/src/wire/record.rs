@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::key::Key;
+use super::kind::Kind;
 use super::stamp::{Context, Stamp};
 use crate::canary::{Bug, planted};
 use crate::hash::hash64;
@@ -39,43 +40,6 @@ pub enum Class {
     OneWriter,
     /// Facts: of two for one key the greater (HLC, bytes) stays. One without payload takes the fact back.
     GrowOnly,
-}
-
-/// What a record is about. A number, so that unknown kinds can be carried.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct Kind(pub u16);
-
-impl Kind {
-    /// A stack's manifest ([`StackManifest`](crate::model::StackManifest)), key [`RecordId::stack`].
-    pub const STACK: Self = Self(1);
-    /// A service ([`Service`](crate::model::Service)), key [`RecordId::service`].
-    pub const SERVICE: Self = Self(2);
-    /// A join token ([`Token`](crate::model::Token)).
-    pub const TOKEN: Self = Self(3);
-    /// Orders of a node ([`NodeOrders`](crate::model::NodeOrders)), key [`RecordId::node_orders`].
-    pub const NODE_ORDERS: Self = Self(6);
-    /// A node's header ([`NodeHeader`]).
-    pub const HEADER: Self = Self(32);
-    /// An allocation ([`Allocation`]).
-    pub const ALLOCATION: Self = Self(33);
-    /// A refusal ([`Refusal`](crate::model::Refusal)).
-    pub const REFUSAL: Self = Self(34);
-    /// A node's digests of its unsettled hours.
-    pub const HOURS: Self = Self(35);
-    /// Whom a node has been missing for too long ([`Away`](crate::state::Away)).
-    pub const AWAY: Self = Self(36);
-    /// Which version of the wire a node speaks, if it is not the first ([`Declared`](super::Declared)).
-    pub const DECLARED: Self = Self(37);
-    /// That a node has yet to copy everything: on its own disk alone ([`owed_copy`](crate::engine::owed_copy)).
-    pub const OWED_COPY: Self = Self(38);
-    /// For how long a node has been missing each of the others ([`Away`](crate::state::Away)): on its own disk alone.
-    pub const MISSED: Self = Self(39);
-    /// An admission ([`RosterEntry`](crate::model::RosterEntry)); its tombstone says that the node was forgotten.
-    pub const ROSTER: Self = Self(64);
-    /// A removal ([`Removal`](crate::model::Removal)).
-    pub const REMOVAL: Self = Self(65);
-    /// The newest settled hour.
-    pub const SETTLED: Self = Self(66);
 }
 
 /// Names one register: class, kind and key.
@@ -558,18 +522,14 @@ mod tests {
     #[test]
     fn a_header_is_kept_decoded_only_for_who_may_ask_again() {
         let header = NodeHeader {
-            name: NodeName::new("n1").unwrap(),
-            addresses: Vec::new(),
             service_address: [10, 0, 0, 1].into(),
             labels: Default::default(),
             allocatable: Resources::default(),
-            drivers: Vec::new(),
             platform: Platform { os: "linux".into(), arch: "amd64".into() },
             version: "0.1.0".into(),
             certificate: Default::default(),
             adopted: alloc::vec![AllocId(7)],
-            supply: Default::default(),
-            later: Default::default(),
+            ..NodeHeader::named(NodeName::new("n1").unwrap())
         };
         let stamp = Stamp::Sequence { generation: Generation(3), sequence: 4 };
         let record = Record::write(RecordId::header(NodeId([7; 16])), stamp, Hlc(5), Some(&codec::encode(&header)));

@@ -10,15 +10,6 @@ pub fn specification(value: &[u8]) -> Option<&[u8]> {
     value.get(codec::encode(&mode).len()..)
 }
 
-impl Kind {
-    /// A service's rollout ([`Rollout`](crate::model::Rollout)), key [`RecordId::rollout`].
-    pub const ROLLOUT: Self = Self(8);
-    /// A revision that may be gone back to: a service's value as its author wrote it, key [`RecordId::revision`].
-    pub const REVISION: Self = Self(9);
-    /// A replica failed at a new revision ([`Failure`](crate::model::Failure)), key [`RecordId::failure`].
-    pub const FAILURE: Self = Self(10);
-}
-
 impl RecordId {
     /// A service's rollout.
     #[must_use]

@@ -1,6 +1,6 @@
 //! Which version of the wire a node speaks, and what it grasps of what others wrote.
 //!
-//! **Grown, never changed.** A value grows by fields appended at its end, and by new kinds beside it; what a field means, and
+//! **Grown, never changed.** A value grows by fields in its extension section (`v1`), and by new kinds beside it; what a field means, and
 //! where it stands, stays. So an older node reads what it knows, keeps the bytes, and passes them on. Merging must not depend
 //! on more than that, or nodes of two versions would hold two states: what it looks into (the kind of a removal, what a
 //! header says of adopted allocations) stands in front of whatever is appended.
@@ -57,19 +57,16 @@ pub enum Grasp {
 
 /// What stands behind the fields that this build knows of a value that can be edited; none if it cannot be read.
 pub(super) fn appended(kind: Kind, payload: &[u8]) -> Option<&[u8]> {
-    fn rest<T: DeserializeOwned>(payload: &[u8]) -> Option<&[u8]> {
-        codec::decode_known::<T>(payload).ok().map(|(_, rest)| rest)
-    }
-    // A tail has looked at what follows, to see that it is none; the bytes of what was understood tell where that begins.
-    fn behind_tail<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<&[u8]> {
+    // The decoder reads beyond the known fields to find their end, so only encoding them again tells their length.
+    fn rest<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<&[u8]> {
         let (known, _) = codec::decode_known::<T>(payload).ok()?;
         payload.get(codec::encode(&known).len()..)
     }
     match kind {
-        Kind::SERVICE | Kind::STAGED | Kind::REVISION => behind_tail::<Service>(payload),
-        Kind::STACK => behind_tail::<StackManifest>(payload),
+        Kind::SERVICE | Kind::STAGED | Kind::REVISION => rest::<Service>(payload),
+        Kind::STACK => rest::<StackManifest>(payload),
         Kind::ROLLOUT => rest::<Rollout>(payload),
-        Kind::FAILURE => behind_tail::<Failure>(payload),
+        Kind::FAILURE => rest::<Failure>(payload),
         Kind::TOKEN => rest::<Token>(payload),
         Kind::NODE_ORDERS => rest::<NodeOrders>(payload),
         _ => None,

@@ -3,11 +3,6 @@
 use super::{Class, Kind, RecordId};
 use crate::model::VolumeName;
 
-impl Kind {
-    /// A volume's home ([`Home`](crate::model::Home)), key [`RecordId::volume`].
-    pub const VOLUME: Self = Self(17);
-}
-
 impl RecordId {
     /// A volume's home; the key is its name.
     #[must_use]

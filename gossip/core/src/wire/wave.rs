@@ -4,15 +4,6 @@ use super::{Class, Kind, RecordId};
 use crate::id::NodeId;
 use crate::model::{ServiceKey, StackName};
 
-impl Kind {
-    /// A deploy whose first wave is on ([`Wave`](crate::model::Wave)), key [`RecordId::wave`].
-    pub const WAVE: Self = Self(4);
-    /// A service of such a deploy, as [`Kind::SERVICE`] has it, key [`RecordId::staged`].
-    pub const STAGED: Self = Self(5);
-    /// What a node of the first wave says of it ([`Verdict`](crate::model::Verdict)), key [`RecordId::verdict`].
-    pub const VERDICT: Self = Self(38);
-}
-
 impl RecordId {
     /// A stack's deploy whose first wave is on.
     #[must_use]

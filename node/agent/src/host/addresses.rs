@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::AddressReport;
-use dunlin_gossip::model::{HeaderLater, Tail};
+use dunlin_gossip::model::HostAddresses;
 use dunlin_net::Net;
 use tokio::time::sleep;
 
@@ -33,22 +33,21 @@ pub(crate) async fn reached_at(
     // Loopback is where a boot without any network was.
     let before = before.filter(|ip| !ip.is_loopback());
     let at = setup::still_reached_at(settings, net.local_addr(), setup::resolve(&settings.join), before).await;
-    match *settings.supply.presence.second_address {
+    match settings.second_address {
         Some(second) if second.is_ipv4() == at.is_ipv4() => Err(AgentError::SameFamily { second, first: at.ip() }),
         Some(_) | None => Ok(at),
     }
 }
 
 fn publisher<'a>(settings: &Settings, at: IpAddr, host: &'a BTreeSet<IpAddr>) -> Publisher<'a> {
-    let own = [Some(at), *settings.supply.presence.second_address].into_iter().flatten();
+    let own = [Some(at), settings.second_address].into_iter().flatten();
     let own = own.map(|ip| listened_at(ip, settings.bind.ip())).collect();
     Publisher { setting: settings.publish_on, own, host }
 }
 
 /// The host's addresses for the first header of a node at this address.
-pub(crate) fn for_header(settings: &Settings, at: IpAddr) -> HeaderLater {
-    let addresses = Tail(publisher(settings, at, &host::addresses()).host_addresses());
-    HeaderLater { addresses, ..HeaderLater::default() }
+pub(crate) fn for_header(settings: &Settings, at: IpAddr) -> HostAddresses {
+    publisher(settings, at, &host::addresses()).host_addresses()
 }
 
 /// The line of `dunlin doctor` about the node's address. `now` is the address that a new agent would choose.

@@ -213,18 +213,14 @@ pub(crate) mod tests {
     /// What a peer says of itself that is there.
     pub(crate) fn header(at: SocketAddr) -> NodeHeader {
         NodeHeader {
-            name: NodeName::new("peer").expect("a name"),
             addresses: vec![at],
             service_address: at.ip(),
             labels: Default::default(),
             allocatable: Resources::default(),
-            drivers: Vec::new(),
             platform: Platform { os: String::new(), arch: String::new() },
             version: String::new(),
             certificate: Default::default(),
-            adopted: Vec::new(),
-            supply: Default::default(),
-            later: Default::default(),
+            ..NodeHeader::named(NodeName::new("peer").expect("a name"))
         }
     }
 

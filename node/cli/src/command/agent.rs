@@ -14,7 +14,7 @@ use dunlin_agent::host::gpus;
 use dunlin_agent::identity::setup::SetupError;
 use dunlin_agent::settings::{PORT, Settings};
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
-use dunlin_gossip::model::{DeviceGroup, Further, MAX_DEVICES, Presence, Resources, Supply, Tail, device_kind};
+use dunlin_gossip::model::{DeviceGroup, Further, MAX_DEVICES, Resources, Supply, device_kind};
 use dunlin_names::Fqdn;
 use serde::Deserialize;
 
@@ -179,11 +179,8 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
                 disk_bytes: disk(args.disk.as_ref().or(file.disk.as_ref()), data_dir)?,
             },
             devices,
-            presence: Tail(Presence {
-                second_address: Tail(args.second_address.or(file.second_address)),
-                ..Presence::default()
-            }),
         },
+        second_address: args.second_address.or(file.second_address),
         gpus,
         publish_on: publish_on(args.publish_on.as_deref().or(file.publish_on.as_deref()))?,
         rebalance: rebalance(args.rebalance.or(file.rebalance))?,

@@ -10,7 +10,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
-use dunlin_gossip::model::{Dependency, RevisionId, Service, ServiceName, Starting, Tail, Until};
+use dunlin_gossip::model::{Dependency, RevisionId, Service, ServiceName, Until};
 use dunlin_gossip::wire::codec;
 
 use crate::files::Idle;
@@ -94,14 +94,13 @@ impl<'t> Order<'t> {
         self.ends.contains(service)
     }
 
-    /// When the replicas of a service begin. Revisions follow once all services are read.
-    pub(crate) fn starting(&self, service: &str) -> Tail<Starting> {
+    /// The services that a service waits for. Revisions follow once all services are read.
+    pub(crate) fn depends_on(&self, service: &str) -> Vec<Dependency> {
         let dependency = |next: &Awaited<'_>| {
             let service = ServiceName::new(next.name).ok()?;
             Some(Dependency { service, until: next.until, revision: None })
         };
-        let after = self.after(service).iter().filter_map(dependency).collect();
-        Tail(Starting { after, ..Starting::default() })
+        self.after(service).iter().filter_map(dependency).collect()
     }
 
     /// Once all services are read: refuses what nobody could wait for, and says which revisions make new ones.
@@ -117,7 +116,7 @@ impl<'t> Order<'t> {
         for name in self.sequence.iter().copied() {
             let Ok(key) = ServiceName::new(name) else { continue };
             let Some((service, _)) = services.get_mut(&key) else { continue };
-            for (dependency, next) in service.spec.later.0.starting.0.after.iter_mut().zip(self.after(name)) {
+            for (dependency, next) in service.spec.depends_on.iter_mut().zip(self.after(name)) {
                 dependency.revision = revisions.get(next.name).copied().filter(|_| next.renews);
             }
             revisions.insert(name, RevisionId(hash64(&codec::encode(&service.spec))));

@@ -5,9 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::limits::MAX_REPLICAS;
-use dunlin_gossip::model::{
-    Constraint, ConstraintOp, Cron, Demand, Job, Mode, Resources, RestartCondition, RestartPolicy,
-};
+use dunlin_gossip::model::{Constraint, ConstraintOp, Cron, Job, Mode, Resources, RestartCondition, RestartPolicy};
 use dunlin_gossip::time::Duration;
 
 use super::amounts::{bytes, cpu_milli, duration, positive_duration};
@@ -24,6 +22,14 @@ const LEAST_MEMORY: u64 = 6 << 20;
 const RESTART: &str = "write \"no\", always, unless-stopped, on-failure or on-failure:5";
 const CONDITION: &str = "write none, on-failure or any";
 const CONSTRAINT: &str = "write node.labels.NAME == VALUE, or != instead of ==";
+
+/// What `deploy.resources` says besides amounts of cpu and memory; see the same fields of a specification.
+#[derive(Debug)]
+pub(crate) struct Demand {
+    pub(crate) pids_limit: u64,
+    pub(crate) firm_cpu: bool,
+    pub(crate) firm_memory: bool,
+}
 
 /// What `deploy` says.
 #[derive(Debug)]
@@ -209,7 +215,6 @@ fn resources(service: &Fields<'_>, value: Option<&Value<'_>>, log: &mut Log<'_>)
         pids_limit: pids_limit.map_or(0, |(most, _)| most.into()),
         firm_cpu: cpu == Some(default.cpu_milli),
         firm_memory: memory == Some(default.memory_bytes),
-        ..Demand::default()
     };
     (reservation, limits, demand)
 }

@@ -75,11 +75,10 @@ pub(super) fn placing(
     (placing.affinities, places.affinities) =
         get("affinity").map(|v| rules(v, log, placed)).unwrap_or_default().into_iter().unzip();
     placing.skews = get("max_skew").map(|v| skews(v, log)).unwrap_or_default();
-    placing.tolerance.taints = get("tolerations").map(|v| rules(v, log, toleration)).unwrap_or_default();
-    placing.tolerance.demand.standing.preemptible =
-        get("preemptible").and_then(|v| preemptible(v, log)).unwrap_or_default();
+    placing.tolerations = get("tolerations").map(|v| rules(v, log, toleration)).unwrap_or_default();
+    placing.preemptible = get("preemptible").and_then(|v| preemptible(v, log)).unwrap_or_default();
     let rebalance = get("rebalance").and_then(|v| v.boolean(log));
-    placing.tolerance.demand.standing.besides.stays = rebalance == Some(false);
+    placing.stays = rebalance == Some(false);
     let placed = |item: &Value<'_>, log: &mut Log<'_>| Some((constraint(item, log)?, item.place()));
     let constraints = get("constraints").map(|v| rules(v, log, placed)).unwrap_or_default();
     (placing, constraints)

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::{
-    Behind, ContainerOption, Demand, HealthCheck, Later, Mode, Naming, PortRange, Prefer, Probe, RolloutPolicy,
-    Service, ServiceSpec, Tail, UpdateOrder, Workload,
+    ContainerOption, HealthCheck, Mode, Naming, PortRange, Prefer, Probe, RolloutPolicy, Service, ServiceSpec,
+    UpdateOrder, Workload,
 };
 use dunlin_gossip::wire::codec;
 
@@ -83,18 +83,14 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
     {
         at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
     }
-    of_ports(&ports, &mut deploy.demand);
+    let (port_ranges, local_ports) = ranges_and_local_ports(&ports);
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
     let labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
-    deploy.demand.standing = core::mem::take(&mut placing.tolerance.demand.standing);
-    deploy.demand.standing.besides.labels = Tail(labels);
-    placing.tolerance.demand = Tail(deploy.demand);
     let constraints = deploy.constraints.into_iter().chain(more).chain(on_data).chain(address_constraints(&ports));
-    let (constraints, starting) = (places.note_constraints(constraints), order.starting(member.name));
+    let (constraints, depends_on) = (places.note_constraints(constraints), order.depends_on(member.name));
     let rollout = rollout::rollout(deploy_fields.as_ref(), dunlin_fields.as_ref(), deploy.mode, log);
     let stop = workload::stop(&fields, context.is_exec, log);
     let spec = ServiceSpec {
-        workload: workload?,
         environment: environment.unwrap_or_default(),
         ports: ports.iter().map(|p| p.spec.clone()).collect(),
         health: dunlin.health.or(compose_check),
@@ -105,8 +101,17 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         constraints,
         priority: dunlin.priority,
         prefer: dunlin.prefer,
-        placing: Tail(placing),
-        later: Behind(Later { naming: dunlin.naming, starting, host_ips: Behind(host_ips(&ports)) }),
+        placing,
+        pids_limit: limit,
+        firm_cpu: deploy.demand.firm_cpu,
+        firm_memory: deploy.demand.firm_memory,
+        port_ranges,
+        local_ports,
+        host_ips: host_ips(&ports),
+        labels,
+        naming: dunlin.naming,
+        depends_on,
+        ..ServiceSpec::bare(workload?)
     };
     if !is_short(&spec, member, log) {
         return None;
@@ -130,13 +135,15 @@ fn reached(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: Context, l
     ports
 }
 
-/// What the ports ask beyond their specifications.
-fn of_ports(ports: &[Port], demand: &mut Demand) {
+/// The port ranges, and the indexes of the ports that are open to their own host only.
+fn ranges_and_local_ports(ports: &[Port]) -> (Vec<PortRange>, Vec<u32>) {
+    let (mut ranges, mut local) = (Vec::new(), Vec::new());
     for (number, port) in (0..).zip(ports) {
         let range = |Span { first, last }| PortRange { port: number, first, last };
-        demand.ranges.extend(port.range.map(range));
-        demand.local.extend(port.is_local.then_some(number));
+        ranges.extend(port.range.map(range));
+        local.extend(port.is_local.then_some(number));
     }
+    (ranges, local)
 }
 
 /// True if something stands for an image and is refused, be it an `image` that names none.
@@ -278,8 +285,8 @@ fn size(spec: &ServiceSpec) -> usize {
         .sum();
     let of_nodes = spec.placing.spread.iter().chain(spec.placing.skews.iter().map(|skew| &skew.label));
     let of_nodes: usize = of_nodes.map(|label| label.len() + 8).sum();
-    let labels: usize = spec.labels().iter().map(|(key, value)| key.len() + value.len() + 4).sum();
+    let labels: usize = spec.labels.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
     // The name, and what is said of it with a revision.
-    let awaited: usize = spec.starting().after.iter().map(|next| next.service.as_str().len() + 14).sum();
+    let awaited: usize = spec.depends_on.iter().map(|next| next.service.as_str().len() + 14).sum();
     workload + probe + environment + ports + constraints + affinities + devices + of_nodes + labels + awaited
 }

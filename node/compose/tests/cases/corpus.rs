@@ -197,17 +197,17 @@ fn actual_facts(Service { mode, spec }: &Service, has_restart: bool) -> Facts {
     let Workload::Docker(image) = &spec.workload else { panic!("every service of the reference is a container") };
     let mut facts = container_facts(image);
     facts.extend(spec.environment.iter().map(|(name, value)| format!("environment: {name}={value}")));
-    facts.extend(spec.labels().iter().map(|(name, value)| format!("labels: {name}={value}")));
+    facts.extend(spec.labels.iter().map(|(name, value)| format!("labels: {name}={value}")));
     for (number, port) in spec.ports.iter().enumerate() {
         let [published, target] =
             [port.published, port.target].map(|port| port.map(|n| n.to_string()).unwrap_or_default());
         facts.push(format!(
             "ports: {published}:{target}/{} local={}",
             port.protocol.as_str(),
-            spec.demand().is_local(number)
+            spec.is_local_port(number)
         ));
     }
-    for next in &spec.starting().after {
+    for next in &spec.depends_on {
         let condition = match next.until {
             Until::Started => "service_started",
             Until::Healthy => "service_healthy",

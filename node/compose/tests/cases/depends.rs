@@ -10,7 +10,7 @@ fn of<'p>(project: &'p Project, name: &str) -> &'p Service {
 }
 
 fn after(project: &Project, name: &str) -> Vec<(String, Until)> {
-    of(project, name).spec.starting().after.iter().map(|next| (next.service.to_string(), next.until)).collect()
+    of(project, name).spec.depends_on.iter().map(|next| (next.service.to_string(), next.until)).collect()
 }
 
 fn first(names: &[(&str, Until)]) -> Vec<(String, Until)> {
@@ -153,7 +153,7 @@ fn a_new_revision_makes_new_ones_where_the_file_says_so() {
     };
     let one = project(1, true);
     let revision = |name: &str| Some(RevisionId(hash64(&codec::encode(&of(&one, name).spec))));
-    let named = |name: &str| of(&one, name).spec.starting().after[0].revision;
+    let named = |name: &str| of(&one, name).spec.depends_on[0].revision;
     assert_eq!((named("a"), named("b")), (revision("b"), revision("c")));
     assert_ne!(of(&one, "a").spec, of(&project(2, true), "a").spec);
     assert_eq!(of(&project(1, false), "a").spec, of(&project(2, false), "a").spec);
@@ -163,6 +163,6 @@ fn a_new_revision_makes_new_ones_where_the_file_says_so() {
 fn the_files_of_the_page_about_rollouts_are_good() {
     let page = include_str!("../../../../docs/src/howto/roll-out.md");
     let files = page.split("```yaml\n").skip(1).map(|rest| good(rest.split("```").next().expect("its end")));
-    let waits = files.filter(|file| file.services.values().any(|service| !service.spec.starting().after.is_empty()));
+    let waits = files.filter(|file| file.services.values().any(|service| !service.spec.depends_on.is_empty()));
     assert_eq!(waits.count(), 1, "the one about migrations");
 }

@@ -95,8 +95,7 @@ fn env_files_stand_below_environment() {
 fn label_files_stand_below_labels() {
     let text = "services: {s: {image: i, label_file: [a, b], labels: [B=own]}}";
     let services = read_among(&[("f", text), ("a", "A=a\nB=a\nTAG=$TAG$B"), ("b", "C=$A")]);
-    let labels: Vec<String> =
-        services["s"].spec.labels().iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let labels: Vec<String> = services["s"].spec.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(labels, ["A=a", "B=own", "C=a", "TAG=a"]);
 }
 
@@ -137,7 +136,7 @@ fn a_service_is_laid_over_what_it_extends() {
     assert_eq!((argv(web), argv(two)), (vec!["c"], vec![]));
     let ports: Vec<(Option<u16>, Option<u16>)> = web.spec.ports.iter().map(|p| (p.published, p.target)).collect();
     assert_eq!(ports, [(Some(80), Some(80)), (None, Some(81)), (None, Some(82))]);
-    assert_eq!(web.spec.labels().values().map(|value| value.as_str()).collect::<Vec<_>>(), ["1", "3"]);
+    assert_eq!(web.spec.labels.values().map(|value| value.as_str()).collect::<Vec<_>>(), ["1", "3"]);
     assert_eq!(web.mode, Mode::Replicated(3));
     assert_eq!(web.spec.stop.signal, "SIGINT");
     assert_eq!(web.spec.constraints.iter().map(|c| c.value.as_str()).collect::<Vec<_>>(), ["b", "a"]);
@@ -190,7 +189,7 @@ fn what_goes_first_is_merged_by_name() {
         ("s", "cache Started, db Healthy, more Started"),
         ("t", "cache Started, db Started, more Started"),
     ] {
-        let after = services[name].spec.starting().after.iter();
+        let after = services[name].spec.depends_on.iter();
         let after: Vec<String> = after.map(|next| format!("{} {:?}", next.service, next.until)).collect();
         assert_eq!(after.join(", "), expect, "{name}");
     }

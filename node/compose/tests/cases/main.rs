@@ -26,9 +26,9 @@ use std::time::Duration;
 
 use dunlin_compose::{Beside, Problem, Project, Source, parse, parse_with};
 use dunlin_gossip::model::{
-    Affinity, Canary, Constraint, ConstraintOp, Demand, DeviceRequest, FailureAction, HealthCheck, Job, Missed, Mode,
-    Overlap, PortSpec, Preemptible, Prefer, Probe, Promotion, Protocol, Resources, RestartCondition, RolloutPolicy,
-    Service, Share, Strategy, UpdateOrder, UpdatePolicy, Waves, Workload, ZoneName,
+    Affinity, Canary, Constraint, ConstraintOp, DeviceRequest, FailureAction, HealthCheck, Job, Missed, Mode, Overlap,
+    PortSpec, Preemptible, Prefer, Probe, Promotion, Protocol, Resources, RestartCondition, RolloutPolicy, Service,
+    Share, Strategy, UpdateOrder, UpdatePolicy, Waves, Workload, ZoneName,
 };
 
 fn variables(name: &str) -> Option<String> {

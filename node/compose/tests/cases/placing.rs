@@ -67,11 +67,11 @@ fn what_dunlin_adds() {
         ("x-dunlin: {x-speed: 9}", &["4:16: services.s.x-dunlin.x-speed: 'x-dunlin' has no key 'x-speed'"]),
     ]);
     assert_eq!(image("x-dunlin: {priority: -5, prefer: old}").spec.prefer, Prefer::Old);
-    let preemptible = |text: &str| image(text).spec.demand().standing.preemptible;
+    let preemptible = |text: &str| image(text).spec.placing.preemptible;
     assert_eq!(preemptible("x-dunlin: {preemptible: false}"), Preemptible::Never);
     assert_eq!(preemptible("x-dunlin: {preemptible: 10}"), Preemptible::From(10));
     assert_eq!(preemptible("x-dunlin: {preemptible: true}"), Preemptible::ByHigher);
-    let stays = |text: &str| image(text).spec.demand().standing.besides.stays;
+    let stays = |text: &str| image(text).spec.placing.stays;
     assert!(
         stays("x-dunlin: {rebalance: false}") && !stays("x-dunlin: {rebalance: true}") && !stays("restart: always")
     );
@@ -143,7 +143,7 @@ fn tolerations_are_read_and_nonsense_is_refused() {
         parse(Source { file: "x", text: &text }, &|_| None, &|_| Ok(None))
     };
     let read = spec("['gpu=old:no-execute', '*:NoSchedule', disk]").expect("it is read");
-    let taints = &read.services.values().next().expect("one").spec.placing.tolerance.taints;
+    let taints = &read.services.values().next().expect("one").spec.placing.tolerations;
     assert_eq!(taints.len(), 3);
     assert_eq!((taints[1].key.as_deref(), taints[2].key.as_deref()), (None, Some("disk")));
     let refused = spec("['gpu:sometimes']").expect_err("no effect of that name");

@@ -7,8 +7,8 @@ fn ranges_of_ports_and_ports_of_one_host() {
     let of = |body: &str| {
         let spec = image(body).spec;
         let ports: Vec<_> = spec.ports.iter().map(|p| (p.target.unwrap_or(0), p.published.unwrap_or(0))).collect();
-        let ranges: Vec<_> = spec.demand().ranges.iter().map(|r| (r.port, r.first, r.last)).collect();
-        (ports, ranges, spec.demand().local.clone())
+        let ranges: Vec<_> = spec.port_ranges.iter().map(|r| (r.port, r.first, r.last)).collect();
+        (ports, ranges, spec.local_ports.clone())
     };
     assert_eq!(of("ports: ['8000-8010:80']"), (vec![(80, 0)], vec![(0, 8_000, 8_010)], vec![]));
     assert_eq!(of("ports: [3000-3001]"), (vec![(3_000, 0), (3_001, 0)], vec![], vec![]));
@@ -20,11 +20,11 @@ fn ranges_of_ports_and_ports_of_one_host() {
     let both = "ports: [{target: 80, name: a}, {target: 81, published: 81, name: b}]\nx-dunlin: {ports: 500-509}";
     assert_eq!(of(both).1, [(0, 500, 509)]);
     let spec = process("ports: ['80']\nx-dunlin: {ports: 500-509}").spec;
-    assert_eq!((spec.ports[0].target, spec.demand().ranges.len()), (None, 1));
+    assert_eq!((spec.ports[0].target, spec.port_ranges.len()), (None, 1));
     let spec = process("ports: ['80:80', '127.0.0.1:81:81', '127.0.0.1::82']").spec;
     let published: Vec<_> = spec.ports.iter().map(|port| port.published).collect();
     assert_eq!(
-        (published, &*spec.demand().local),
+        (published, &*spec.local_ports),
         (vec![Some(80), Some(81), None], &[1, 2][..]),
         "it listens there itself"
     );
@@ -148,7 +148,7 @@ fn an_application_protocol_names_a_port_that_has_no_name() {
 
 #[test]
 fn a_port_that_speaks_https_is_told_by_a_label_whatever_its_name() {
-    let label = |body: &str| image(body).spec.labels().get("dns-https").cloned();
+    let label = |body: &str| image(body).spec.labels.get("dns-https").cloned();
     let secure = "{target: 443, name: secure, app_protocol: https}, {target: 80, name: http, app_protocol: http}";
     assert_eq!(good(&wrap(&format!("image: i\nports: [{secure}]"))).warnings.len(), 0);
     assert_eq!(label(&format!("ports: [{secure}]")).as_deref(), Some("secure"));
@@ -183,9 +183,9 @@ fn host_ip_names_the_addresses_of_a_port_and_binds_the_service_to_their_host() {
     let of = |ports: &str| {
         let spec = image(&format!("ports: [{ports}]")).spec;
         assert_eq!(spec.ports.len(), 1, "{ports}");
-        let addresses: Vec<String> = spec.host_ips().of("http").iter().map(ToString::to_string).collect();
+        let addresses: Vec<String> = spec.host_ips.of("http").iter().map(ToString::to_string).collect();
         let constraints: Vec<String> = spec.constraints.iter().map(ToString::to_string).collect();
-        (addresses.join(" "), spec.demand().is_local(0), constraints.join(" "))
+        (addresses.join(" "), spec.is_local_port(0), constraints.join(" "))
     };
     for (ports, addresses, is_local, constraints) in [
         ("'80:80'", "", false, ""),

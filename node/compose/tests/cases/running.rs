@@ -4,14 +4,12 @@ use super::*;
 
 #[test]
 fn limits_and_what_was_written_as_the_default_is() {
-    let demand = |body: &str| image(body).spec.demand().clone();
+    let demand = |body: &str| image(body).spec;
     let limited = image("deploy: {resources: {limits: {memory: 1g, pids: 50}}}").spec;
-    assert_eq!(
-        (limited.limits.memory_bytes, limited.demand().pids_limit, limited.placing.further.pids),
-        (1 << 30, 50, 50)
-    );
+    assert_eq!((limited.limits.memory_bytes, limited.pids_limit, limited.placing.further.pids), (1 << 30, 50, 50));
     assert_eq!(demand("x-dunlin: {pids: 5}").pids_limit, 0);
-    assert_eq!(demand(""), Demand::default(), "nothing stated has the bytes that it always had");
+    let plain = demand("");
+    assert_eq!((plain.pids_limit, plain.firm_cpu, plain.firm_memory), (0, false, false));
     let firm = demand("deploy: {resources: {reservations: {cpus: '0.1'}, limits: {memory: 64m}}}");
     assert!(firm.firm_cpu && firm.firm_memory);
     let other = demand("deploy: {resources: {reservations: {cpus: '0.2'}}}");
@@ -225,7 +223,7 @@ fn restarts() {
 
 #[test]
 fn labels_are_one_set_wherever_they_stand() {
-    let labels = |body: &str| image(body).spec.labels().clone().into_iter().collect::<Vec<_>>();
+    let labels = |body: &str| image(body).spec.labels.clone().into_iter().collect::<Vec<_>>();
     let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let both = [pair("com.example.a", "1"), pair("primary", ""), pair("version", "2")];
     assert_eq!(labels("labels: {version: 2, primary: }\ndeploy: {labels: [com.example.a=1, version=2]}"), both);
@@ -247,7 +245,7 @@ fn labels_are_one_set_wherever_they_stand() {
 
 #[test]
 fn how_long_answers_are_kept() {
-    let ttl = |text: &str| image(&format!("x-dunlin: {{dns_ttl: {text}}}")).spec.naming().ttl;
+    let ttl = |text: &str| image(&format!("x-dunlin: {{dns_ttl: {text}}}")).spec.naming.ttl;
     assert_eq!(["0", "0s", "5s", "58s"].map(ttl), [0, 0, 5, 58]);
     assert_eq!(image("x-dunlin: {dns_ttl: 1s}").spec, image("").spec, "the default is no other revision");
     check(&[

@@ -29,8 +29,6 @@ pub(crate) struct Host {
 pub(crate) fn host(n: u32, replicas: u32) -> Host {
     let allocatable = Resources { cpu_milli: 16_000, memory_bytes: 64 << 30 };
     let header = NodeHeader {
-        name: NodeName::new(&format!("n{n}")).expect("a name"),
-        addresses: Vec::new(),
         service_address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         labels: Default::default(),
         allocatable,
@@ -38,9 +36,7 @@ pub(crate) fn host(n: u32, replicas: u32) -> Host {
         platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
         version: String::new(),
         certificate: Default::default(),
-        adopted: Vec::new(),
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new(&format!("n{n}")).expect("a name"))
     };
     let seed = hash64(&n.to_be_bytes());
     let id = NodeId(((u128::from(seed) << 64) | u128::from(mix(seed, 1))).to_be_bytes());

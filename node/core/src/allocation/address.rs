@@ -8,7 +8,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec, Tail};
+use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
 use super::Own;
@@ -55,7 +55,7 @@ impl Own {
     pub(super) fn probe_target(&self, probe: &Probe, header: &NodeHeader) -> (Vec<PublishedPort>, IpAddr) {
         let mut ports = self.record.ports.clone();
         let named = match probe {
-            Probe::Http { port, .. } | Probe::Tcp { port } => self.spec().and_then(|s| s.host_ips().exclusive(port)),
+            Probe::Http { port, .. } | Probe::Tcp { port } => self.spec().and_then(|s| s.host_ips.exclusive(port)),
             Probe::Command(_) => None,
         };
         if let Some(&address) = named.and_then(<[IpAddr]>::first) {
@@ -73,9 +73,9 @@ impl Own {
             return (self.address == AddressState::Changed && !report.is_missing).then_some(Stale::Moved);
         }
         let bindings = report.bindings.get(&(id, self.attempt))?;
-        self.cluster_ports().filter(|port| spec.host_ips().exclusive(&port.name).is_none()).find_map(|port| {
+        self.cluster_ports().filter(|port| spec.host_ips.exclusive(&port.name).is_none()).find_map(|port| {
             let bound = || bindings.iter().filter(|at| at.port() == port.outer).map(SocketAddr::ip);
-            let follows_node = spec.host_ips().of(&port.name).is_empty();
+            let follows_node = spec.host_ips.of(&port.name).is_empty();
             if follows_node && !report.allows_wildcard && bound().any(|ip| ip == Ipv4Addr::UNSPECIFIED) {
                 return Some(Stale::TooOpen);
             }
@@ -90,7 +90,7 @@ impl Node {
     /// Takes in the host's addresses and checks every running replica against them.
     pub(super) fn on_addresses(&mut self, report: &AddressReport, now: Instant, out: &mut Outputs) {
         let mut header = self.config.header.clone();
-        header.later.0.addresses = Tail(report.addresses.clone());
+        header.host_addresses = report.addresses.clone();
         self.on_host(header, now);
         let is_running = |own: &Own| matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy);
         let affected = |own: &Own| is_running(own) && !own.killing && own.cluster_ports().next().is_some();

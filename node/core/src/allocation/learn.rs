@@ -6,7 +6,7 @@
 
 use alloc::collections::VecDeque;
 
-use dunlin_gossip::model::{AllocId, Behind, Phase, Resources, ServiceKey, ServiceSpec};
+use dunlin_gossip::model::{AllocId, Phase, Resources, ServiceKey, ServiceSpec};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
@@ -23,10 +23,10 @@ const STEP: Resources = Resources { cpu_milli: 50, memory_bytes: 32 << 20 };
 /// Which amounts of a specification are the default's, and can be learnt.
 fn learnable(spec: &ServiceSpec) -> (bool, bool) {
     let default = Resources::DEFAULT_REQUEST;
-    let (stated, demand) = (&spec.reservation, spec.demand());
+    let stated = &spec.reservation;
     (
-        stated.cpu_milli == default.cpu_milli && !demand.firm_cpu,
-        stated.memory_bytes == default.memory_bytes && !demand.firm_memory,
+        stated.cpu_milli == default.cpu_milli && !spec.firm_cpu,
+        stated.memory_bytes == default.memory_bytes && !spec.firm_memory,
     )
 }
 
@@ -112,7 +112,7 @@ impl Own {
     pub(crate) fn reserve(&mut self, amount: Resources) -> bool {
         let stated = self.spec().map_or(amount, |spec| spec.reservation);
         let before = (self.record.reservation, self.record.learnt);
-        (self.record.reservation, self.record.learnt) = (amount, Behind(amount.minus(&stated)));
+        (self.record.reservation, self.record.learnt) = (amount, amount.minus(&stated));
         before != (self.record.reservation, self.record.learnt)
     }
 }

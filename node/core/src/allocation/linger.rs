@@ -1,7 +1,7 @@
 //! How long what stops runs on for those who still have its address from an answer.
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::model::{AllocId, ServiceSpec};
+use dunlin_gossip::model::AllocId;
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
@@ -24,7 +24,7 @@ impl Node {
         }
         let force = self.view.services().get(&own.record.replica.service);
         let specs = own.spec().into_iter().chain(force.map(|force| &force.service.spec));
-        let naming = specs.map(ServiceSpec::naming).max_by_key(|naming| naming.ttl).unwrap_or_default();
+        let naming = specs.map(|spec| spec.naming).max_by_key(|naming| naming.ttl).unwrap_or_default();
         let most = if self.draining.over { HURRIED } else { Duration::MAX };
         dunlin_names::overtime(naming).min(most) + self.news()
     }

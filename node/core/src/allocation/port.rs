@@ -9,9 +9,7 @@ use core::ops::RangeInclusive;
 
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, Demand, PortSpec, Protocol, PublishedPort, RefusalReason, ReplicaKey, ServiceSpec,
-};
+use dunlin_gossip::model::{AllocId, Protocol, PublishedPort, RefusalReason, ReplicaKey, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
 use super::state::Cue;
@@ -26,13 +24,14 @@ const MAX_PORT_TRIES: usize = 16;
 /// # Errors
 /// A fixed port is held, or a range is used up.
 pub fn choose(
-    (specs, demand): (&[PortSpec], &Demand),
+    service: &ServiceSpec,
     replica: &ReplicaKey,
     node: NodeId,
     range: &RangeInclusive<u16>,
     held: &BTreeSet<(Protocol, u16)>,
     avoid: &BTreeSet<u16>,
 ) -> Result<Vec<PublishedPort>, RefusalReason> {
+    let specs = &service.ports;
     let mut held = held.clone();
     let mut ports: Vec<Option<u16>> = Vec::with_capacity(specs.len());
     for spec in specs {
@@ -46,12 +45,12 @@ pub fn choose(
     let begin = mix(rank::replica_hash(replica), rank::node_hash(node));
     let mut out = Vec::with_capacity(specs.len());
     for (index, (spec, fixed)) in specs.iter().zip(ports).enumerate() {
-        let own = demand.range_of(index).map(|own| own.first..=own.last);
+        let own = service.port_range(index).map(|own| own.first..=own.last);
         let free = |n: u16| !held.contains(&(spec.protocol, n)) && !avoid.contains(&n);
         let dynamic = || dynamic(own.as_ref().unwrap_or(range), begin, free).ok_or(RefusalReason::NoRoom);
         let number = fixed.map_or_else(dynamic, Ok)?;
         held.insert((spec.protocol, number));
-        out.push(PublishedPort::new(spec, number, demand.is_local(index)));
+        out.push(PublishedPort::new(spec, number, service.is_local_port(index)));
     }
     Ok(out)
 }
@@ -74,8 +73,7 @@ impl Node {
         let others = self.owned.map.iter().filter(|(other, _)| **other != id);
         let held = others.flat_map(|(_, o)| o.record.ports.iter().map(|p| (p.protocol, p.outer))).collect();
         let range = &self.config.port_range;
-        let Ok(ports) = choose((&spec.ports, spec.demand()), &own.record.replica, self.me, range, &held, &own.avoid)
-        else {
+        let Ok(ports) = choose(spec, &own.record.replica, self.me, range, &held, &own.avoid) else {
             return false;
         };
         let Some(own) = self.owned.map.get_mut(&id) else { return false };
@@ -94,6 +92,7 @@ mod tests {
     use super::*;
     use alloc::string::String;
     use dunlin_gossip::model::{PortRange, Reach, ServiceKey, ServiceName, Slot, StackName};
+    use dunlin_gossip::model::{PortSpec, Workload};
 
     fn replica() -> ReplicaKey {
         let stack = StackName::new("shop").expect("a name");
@@ -110,8 +109,8 @@ mod tests {
     fn run(specs: &[PortSpec], held: &[u16], avoid: &[u16]) -> Result<Vec<u16>, RefusalReason> {
         let held = held.iter().map(|n| (Protocol::Tcp, *n)).collect();
         let avoid = avoid.iter().copied().collect();
-        let demand = Demand::default();
-        choose((specs, &demand), &replica(), NodeId([1; 16]), &(100..=103), &held, &avoid)
+        let service = ServiceSpec { ports: specs.to_vec(), ..ServiceSpec::bare(Workload::program("server")) };
+        choose(&service, &replica(), NodeId([1; 16]), &(100..=103), &held, &avoid)
             .map(|ports| ports.iter().map(|p| p.outer).collect())
     }
 
@@ -126,11 +125,15 @@ mod tests {
     #[test]
     fn a_range_of_the_author_s_is_used_and_no_other() {
         let range = |port| PortRange { port, first: 500, last: 502 };
-        let demand = Demand { ranges: Vec::from([range(0), range(2)]), local: Vec::from([2]), ..Demand::default() };
-        let specs = [port(None), port(Some(500)), port(None)];
+        let service = ServiceSpec {
+            ports: Vec::from([port(None), port(Some(500)), port(None)]),
+            port_ranges: Vec::from([range(0), range(2)]),
+            local_ports: Vec::from([2]),
+            ..ServiceSpec::bare(Workload::program("server"))
+        };
         let chosen = |held: &[u16]| {
             let held = held.iter().map(|n| (Protocol::Tcp, *n)).collect();
-            choose((&specs, &demand), &replica(), NodeId([1; 16]), &(100..=103), &held, &BTreeSet::new())
+            choose(&service, &replica(), NodeId([1; 16]), &(100..=103), &held, &BTreeSet::new())
         };
         let ports = chosen(&[]).expect("two are left");
         let mut numbers: Vec<u16> = ports.iter().map(|port| port.outer).collect();

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{
-    AllocId, Phase, PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot, Tail,
+    AllocId, Phase, PortHolder, Refusal, RefusalReason, ReplicaKey, RevisionId, ServiceKey, Slot,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
@@ -108,7 +108,7 @@ impl Node {
         self.log.replica(self.me, &replica, event);
         self.view.set_refusal(self.me, &replica, Some(view));
         let until = wall.plus(rest);
-        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: Tail(holder) };
+        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: holder };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
         rest
@@ -126,7 +126,7 @@ impl Node {
             Some(RefusalView { revision, reason: reason.clone(), holder: None, until }),
         );
         let until = wall.plus(rules::REFUSAL_FIRST);
-        let refusal = Refusal { replica: replica.clone(), revision, reason, count: 1, until, holder: Tail(None) };
+        let refusal = Refusal { replica: replica.clone(), revision, reason, count: 1, until, holder: None };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
         self.stop(id, &alloc::format!("pre-empted by {by}"), now, out);

@@ -66,7 +66,7 @@ pub(crate) struct Listening {
 impl Listening {
     /// None where there is nothing to find out.
     fn begin(own: &Own, header: &NodeHeader, now: Instant) -> Option<Box<Self>> {
-        let addresses = [header.service_address, (*header.supply.presence.second_address)?];
+        let addresses = [header.service_address, (header.second_address)?];
         let listens_there = own.spec().is_some_and(|spec| spec.workload.is_on_host_network());
         let is_tried =
             |port: &&PublishedPort| listens_there && port.protocol == Protocol::Tcp && port.reach == Reach::Flock;
@@ -156,10 +156,10 @@ impl Own {
         let mut instance = instance.or(assumed);
         // Names lead to the node's address, so they leave out a port whose `host_ip` is another one.
         for port in ports.iter_mut().filter(|port| port.reach == Reach::Flock) {
-            let Some(named) = self.spec().and_then(|spec| spec.host_ips().exclusive(&port.name)) else { continue };
+            let Some(named) = self.spec().and_then(|spec| spec.host_ips.exclusive(&port.name)) else { continue };
             if !named.contains(&node) {
                 port.reach = Reach::Node;
-            } else if header.supply.presence.second_address.is_some_and(|second| !named.contains(&second)) {
+            } else if header.second_address.is_some_and(|second| !named.contains(&second)) {
                 instance = Some(node);
             }
         }

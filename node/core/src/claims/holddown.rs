@@ -49,14 +49,14 @@ fn once_more(flaps: Flaps, wall: Wall) -> Flaps {
 /// What a boot has to say of itself, after what the one before said, and whether that crashed.
 pub(crate) fn at_boot(gossip: &Gossip, me: NodeId, crashed: bool) -> Flaps {
     let before = gossip.state().value(&RecordId::header(me)).and_then(Record::header);
-    let before = before.map(|header| header.later.0.flaps).unwrap_or_default();
+    let before = before.map(|header| header.flaps).unwrap_or_default();
     let wall = Wall(gossip.generation().0);
     if crashed { once_more(before, wall) } else { of_late(before, wall) }
 }
 
 /// True if the node of this header is held down.
 pub(crate) fn is_held(header: &NodeHeader, wall: Wall) -> bool {
-    wall.distance(header.later.0.flaps.last) < hold(header.later.0.flaps) && !planted(Bug::FlapsForgotten)
+    wall.distance(header.flaps.last) < hold(header.flaps) && !planted(Bug::FlapsForgotten)
 }
 
 /// Who gets no new work now, of those that are there.
@@ -71,8 +71,8 @@ impl Node {
     pub(crate) fn watch_flaps(&mut self, wall: Wall) {
         let told = self.gossip.flaps();
         if core::mem::replace(&mut self.flaps, told) < told {
-            let before = self.config.header.later.0.flaps;
-            self.config.header.later.0.flaps = once_more(before, wall);
+            let before = self.config.header.flaps;
+            self.config.header.flaps = once_more(before, wall);
             self.restate_header();
             self.tell_flaps(self.me, before, wall);
         }
@@ -81,7 +81,7 @@ impl Node {
     /// What a node says of itself, as far as it is known here.
     pub(crate) fn flaps_of(&self, node: NodeId) -> Flaps {
         let header = self.view.nodes().get(&node).and_then(|known| known.header.as_deref());
-        header.map(|header| header.later.0.flaps).unwrap_or_default()
+        header.map(|header| header.flaps).unwrap_or_default()
     }
 
     /// Tells people, if a node says something else than before and is held down.

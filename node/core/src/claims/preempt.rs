@@ -40,7 +40,7 @@ impl View {
             id: Some(*id),
             replica: &alloc.replica,
             // What is only learnt makes way of itself.
-            room: Room { base: alloc.reservation.minus(&alloc.learnt.0), ..held(alloc) },
+            room: Room { base: alloc.reservation.minus(&alloc.learnt), ..held(alloc) },
             ports: alloc.ports.iter().map(|port| (port.protocol, port.outer)).collect(),
             devices: alloc.held.as_ref().map(|held| held.devices.clone()).unwrap_or_default(),
             spec: self.wanted(&alloc.replica).map(|force| &force.service.spec),
@@ -54,7 +54,7 @@ impl View {
         self.services().values().any(|force| {
             let spec = &force.service.spec;
             let is_like = planted(Bug::PreemptsItsLike) && spec.priority == priority;
-            (spec.priority < priority || is_like) && spec.demand().standing.preemptible.by(priority)
+            (spec.priority < priority || is_like) && spec.placing.preemptible.by(priority)
         })
     }
 }

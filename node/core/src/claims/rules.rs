@@ -5,15 +5,12 @@
 //! p steps, whether or not it believes another better. ("I claim when I believe that I am best" leaves replicas unclaimed
 //! for good when beliefs differ.) Duplicates that follow are resolved by [`should_yield`], the same way on every node.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, Allocation, Behind, DeviceHold, Epoch, Held, Phase, Prefer, PublishedPort, ReplicaKey, Tail,
-};
+use dunlin_gossip::model::{AllocId, Allocation, DeviceHold, Epoch, Held, Phase, Prefer, PublishedPort, ReplicaKey};
 use dunlin_gossip::time::{Duration, Wall};
 
 pub use crate::allocation::choose_ports;
@@ -110,20 +107,11 @@ pub fn first(
     wall: Wall,
 ) -> (AllocId, Allocation) {
     let record = Allocation {
-        replica: replica.clone(),
-        revision: force.revision,
-        epoch,
         reservation: force.service.spec.reservation,
         ports,
-        ready_once: false,
-        phase: Phase::Pending,
-        ready: false,
-        endpoint: None,
-        restarts: 0,
         since: wall,
-        detail: String::new(),
-        held: Tail(Held { further: force.service.spec.placing.further, devices, ..Held::default() }.boxed()),
-        learnt: Behind::default(),
+        held: Held { further: force.service.spec.placing.further, devices }.boxed(),
+        ..Allocation::pending(replica.clone(), force.revision, epoch)
     };
     (AllocId::of(replica, epoch, node), record)
 }

@@ -207,7 +207,7 @@ impl Node {
     /// A constraint that this node does not meet (any more), data that is elsewhere, or a taint that ends what runs. Room, ports
     /// and drivers never do.
     pub(crate) fn cannot_stay(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
-        let taints = &spec.placing.tolerance.taints;
+        let taints = &spec.placing.tolerations;
         let orders = self.view.orders_of(self.me);
         if let Some(taint) = orders.taint_against(taints, Some(TaintEffect::NoExecute)) {
             return Some(Misfit::Tainted(taint.to_string()));
@@ -419,8 +419,7 @@ impl Node {
         let others = self.owned.map.iter().filter(|(id, own)| !after.contains(id) && own.holds());
         let held = others.flat_map(|(_, own)| own.record.ports.iter().map(|p| (p.protocol, p.outer))).collect();
         let (range, avoid) = (&self.config.port_range, alloc::collections::BTreeSet::new());
-        let ports: Result<_, RefusalReason> =
-            choose_ports((&spec.ports, spec.demand()), replica, self.me, range, &held, &avoid);
+        let ports: Result<_, RefusalReason> = choose_ports(spec, replica, self.me, range, &held, &avoid);
         let ports = ports.ok()?;
         // A deploy by a node whose clock was ahead still has claims that count for it.
         let asked = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
@@ -452,8 +451,9 @@ impl Node {
     pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant) {
         let adopted = core::mem::take(&mut self.config.header.adopted);
         let mut header = NodeHeader { adopted, ..header };
-        header.supply.presence = self.config.header.supply.presence;
-        header.later.0.flaps = self.config.header.later.0.flaps;
+        header.rebalancing_since = self.config.header.rebalancing_since;
+        header.second_address = self.config.header.second_address;
+        header.flaps = self.config.header.flaps;
         if header == self.config.header {
             self.config.header = header;
             return;

@@ -136,7 +136,7 @@ fn new_digest_restarts_dependents_that_ask_for_it() {
     let after = |first: &str, restarts: bool| {
         let mut service = service("own@sha256:00");
         let revision = restarts.then_some(RevisionId(1));
-        service.spec.later.0.starting.after.push(Dependency { service: name(first), until: Until::Started, revision });
+        service.spec.depends_on.push(Dependency { service: name(first), until: Until::Started, revision });
         service
     };
     let [old, new] = ["sha256:01", "sha256:02"].map(|digest| {

@@ -83,7 +83,7 @@ fn is_plain(waiting: &Waiting<'_>, avoided: &Avoided) -> bool {
         && spec.constraints.is_empty()
         && spec.placing.devices.is_empty()
         && spec.ports.iter().all(|port| port.published.is_none())
-        && spec.demand().ranges.is_empty()
+        && spec.port_ranges.is_empty()
         && !company::has_rules(&spec.placing)
         && avoided.by(&replica.service).is_empty()
 }

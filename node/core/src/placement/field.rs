@@ -37,7 +37,7 @@ pub(super) struct Nature<'a> {
 
 impl<'a> Nature<'a> {
     pub(super) fn of(spec: &'a ServiceSpec) -> Self {
-        Self { driver: driver_of(spec), constraints: &spec.constraints, tolerated: &spec.placing.tolerance.taints }
+        Self { driver: driver_of(spec), constraints: &spec.constraints, tolerated: &spec.placing.tolerations }
     }
 }
 
@@ -221,7 +221,7 @@ impl<'a> Field<'a> {
     /// Of a specification that demands this.
     pub(super) fn new(spec: &'a ServiceSpec, nodes: &[Candidate<'_>], order: &ByWeight) -> Self {
         let terms = Terms::of(spec);
-        let (taints, ends) = (&spec.placing.tolerance.taints, Some(TaintEffect::NoExecute));
+        let (taints, ends) = (&spec.placing.tolerations, Some(TaintEffect::NoExecute));
         let suits = |candidate: &Candidate<'_>| match unsuited(&terms, spec, candidate) {
             None => Suits::Always,
             Some(Misfit::Cordoned | Misfit::Tainted(_)) if candidate.orders.taint_against(taints, ends).is_none() => {

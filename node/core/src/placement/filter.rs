@@ -243,7 +243,7 @@ pub(super) fn used_up(
 /// The ranges from which a specification's ports come.
 pub(super) fn ranged(spec: &ServiceSpec) -> impl Iterator<Item = (Protocol, &PortRange)> {
     let port = |range: &PortRange| spec.ports.get(usize::try_from(range.port).ok()?);
-    spec.demand().ranges.iter().filter_map(move |range| Some((port(range)?.protocol, range)))
+    spec.port_ranges.iter().filter_map(move |range| Some((port(range)?.protocol, range)))
 }
 
 /// The numbers that a specification fixes.
@@ -300,7 +300,7 @@ pub(crate) fn ordered_off(spec: &ServiceSpec, orders: &NodeOrders) -> Option<Mis
     if orders.cordoned {
         return Some(Misfit::Cordoned);
     }
-    orders.taint_against(&spec.placing.tolerance.taints, None).map(|taint| Misfit::Tainted(taint.to_string()))
+    orders.taint_against(&spec.placing.tolerations, None).map(|taint| Misfit::Tainted(taint.to_string()))
 }
 
 /// What of its room a node lacks.

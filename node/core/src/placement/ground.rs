@@ -288,7 +288,7 @@ impl<'a> Ground<'a> {
         let service = self.number(key);
         let has_rules = company::has_rules(&spec.placing) || !self.scene.mix.avoided.by(key).is_empty();
         let company = has_rules.then(|| self.company(waiting, field, at));
-        let has_ranges = !spec.demand().ranges.is_empty();
+        let has_ranges = !spec.port_ranges.is_empty();
         let has_ports = has_ranges || spec.ports.iter().any(|p| p.published.is_some());
         let has_data =
             spec.constraints.iter().any(|constraint| constraint.data().is_some()) || self.homes.follows_users(key);

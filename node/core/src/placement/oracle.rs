@@ -107,7 +107,7 @@ fn meets(node: &Node, constraint: &Constraint) -> bool {
 
 /// By its nature and its orders: may it be there?
 fn suits(spec: &ServiceSpec, node: &Node) -> bool {
-    let tolerated = &spec.placing.tolerance.taints;
+    let tolerated = &spec.placing.tolerations;
     let is_tolerated = |taint| tolerated.iter().any(|toleration| toleration.covers(taint));
     node.header.drivers.contains(&DriverKind::Exec)
         && spec.constraints.iter().all(|constraint| meets(node, constraint))
@@ -119,7 +119,7 @@ fn suits(spec: &ServiceSpec, node: &Node) -> bool {
 /// The numbers that its ports get: as they are written, or the lowest ones of their range that are free.
 fn numbers(spec: &ServiceSpec, mut taken: BTreeSet<(Protocol, u16)>) -> Option<Vec<PublishedPort>> {
     let number = |(at, port): (usize, &PortSpec)| {
-        let range = spec.demand().ranges.iter().find(|range| range.port as usize == at);
+        let range = spec.port_ranges.iter().find(|range| range.port as usize == at);
         let (first, last) = match range {
             Some(range) => (range.first, range.last),
             None => (port.published?, port.published?),

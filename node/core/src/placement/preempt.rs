@@ -52,7 +52,7 @@ impl Tenant<'_> {
         let Some(spec) = self.spec.filter(|_| !self.goes) else { return false };
         // What only a plan gave away has to stay even then: two of its replicas would end each other in turns.
         let is_like = planted(Bug::PreemptsItsLike) && self.id.is_some() && spec.priority == priority;
-        (spec.priority < priority || is_like) && spec.demand().standing.preemptible.by(priority)
+        (spec.priority < priority || is_like) && spec.placing.preemptible.by(priority)
     }
 }
 
@@ -256,7 +256,7 @@ impl<'a, F: Fn(NodeId) -> Vec<Tenant<'a>>> Preemption<'a, F> {
     pub fn give(&mut self, index: usize, asking: &Asking<'a>, ground: &mut Ground<'a>) {
         let Some(candidate) = ground.candidate(index) else { return };
         let Waiting { replica, spec, .. } = asking.waiting;
-        let (ports, devices) = if spec.placing.devices.is_empty() && spec.demand().ranges.is_empty() {
+        let (ports, devices) = if spec.placing.devices.is_empty() && spec.port_ranges.is_empty() {
             // Who is there makes no difference, and takes long to find out.
             (numbers(spec, |_| false), Vec::new())
         } else {
@@ -376,7 +376,7 @@ mod tests {
     fn a_bound_keeps_what_would_have_to_make_way() {
         let bound = |preemptible| {
             let mut spec = sized(0, 4_000);
-            spec.placing.0.tolerance.0.demand.0.standing.0.preemptible = preemptible;
+            spec.placing.preemptible = preemptible;
             [spec]
         };
         assert_eq!(ends(&sized(9, 1), &bound(Preemptible::Never)), None);
@@ -391,7 +391,7 @@ mod tests {
         let mut ranged = sized(5, 100);
         ranged.ports = alloc::vec![port_of(1)];
         ranged.ports[0].published = None;
-        ranged.placing.0.tolerance.0.demand.0.ranges = alloc::vec![PortRange { port: 0, first: 500, last: 501 }];
+        ranged.port_ranges = alloc::vec![PortRange { port: 0, first: 500, last: 501 }];
         assert_eq!(ends(&ranged, &[holder(9, 500)]), Some(alloc::vec![]), "one is free");
         assert_eq!(ends(&ranged, &[holder(9, 500), holder(0, 501)]), Some(alloc::vec![1]));
         assert_eq!(ends(&ranged, &[holder(9, 500), holder(9, 501)]), None);

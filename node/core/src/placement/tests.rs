@@ -52,8 +52,6 @@ impl Host {
 pub(super) fn header_of(n: u8) -> NodeHeader {
     let allocatable = Resources { cpu_milli: 4_000, memory_bytes: 8 << 30 };
     NodeHeader {
-        name: NodeName::new(&alloc::format!("n{n}")).unwrap(),
-        addresses: vec![],
         service_address: IpAddr::V4(Ipv4Addr::LOCALHOST),
         labels: BTreeMap::from([("disk".to_string(), if n.is_multiple_of(2) { "ssd" } else { "hdd" }.to_string())])
             .into(),
@@ -62,9 +60,7 @@ pub(super) fn header_of(n: u8) -> NodeHeader {
         platform: Platform { os: "linux".to_string(), arch: "amd64".to_string() },
         version: "0".to_string(),
         certificate: Default::default(),
-        adopted: vec![],
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new(&alloc::format!("n{n}")).unwrap())
     }
 }
 
@@ -302,7 +298,7 @@ fn a_rule_to_keep_away_binds_the_other_side_too_wherever_it_goes() {
     let label = Some("disk".to_string());
     shy.placing.affinities.push(Affinity { stack: None, service, label, anti: true, weight: None });
     let (web, db) = (replica(1), ReplicaKey { service: service_key("db"), slot: Slot::Number(1) });
-    let mix = Mix::default().with(Avoided::of([(&web.service, &*shy.placing)].into_iter()));
+    let mix = Mix::default().with(Avoided::of([(&web.service, &shy.placing)].into_iter()));
     let [web, db] = [(&web, &shy), (&db, &plain)].map(|(replica, spec)| Waiting { replica, spec, refused_by: &[] });
     let mut ground = Ground::new(Scene { nodes: &nodes, mix: &mix });
     ground.take(0, &web);
@@ -331,7 +327,7 @@ fn who_must_keep_away_leaves_room_for_the_other_and_finds_some() {
     let service = ServiceName::new("db").unwrap();
     shy.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
     let key = replica(1).service;
-    let mix = Mix::default().with(Avoided::of([(&key, &*shy.placing)].into_iter()));
+    let mix = Mix::default().with(Avoided::of([(&key, &shy.placing)].into_iter()));
     for (webs, dbs) in [(1, 3), (3, 1), (4, 4)] {
         let db = |n| ReplicaKey { service: service_key("db"), slot: Slot::Number(n) };
         let replicas: Vec<_> =
@@ -356,7 +352,7 @@ fn nothing_could_make_way_where_its_own_like_is_too_near() {
     let ([one, two], mut shy) = ([1, 2].map(replica), spec());
     let service = one.service.service.clone();
     shy.placing.affinities.push(Affinity { stack: None, service, label: None, anti: true, weight: None });
-    let mix = Mix::default().with(Avoided::of([(&one.service, &*shy.placing)].into_iter()));
+    let mix = Mix::default().with(Avoided::of([(&one.service, &shy.placing)].into_iter()));
     let [one, two] = [&one, &two].map(|replica| Waiting { replica, spec: &shy, refused_by: &[] });
     let mut ground = Ground::new(Scene { nodes: &nodes, mix: &mix });
     ground.take(0, &one);
@@ -371,7 +367,7 @@ fn who_draws_from_one_range_sees_what_others_were_given() {
     let nodes: Vec<_> = hosts.iter().map(Host::candidate).collect();
     let mut ranged = spec();
     ranged.ports.push(PortSpec { published: None, ..port_of(1) });
-    ranged.placing.0.tolerance.0.demand.0.ranges = vec![PortRange { port: 0, first: 500, last: 500 }];
+    ranged.port_ranges = vec![PortRange { port: 0, first: 500, last: 500 }];
     let replicas = ["web", "db", "api"].map(|name| ReplicaKey { service: service_key(name), slot: Slot::Number(1) });
     let waiting = replicas.each_ref().map(|replica| Waiting { replica, spec: &ranged, refused_by: &[] });
     let owners = heads(&waiting, Scene::of(&nodes));

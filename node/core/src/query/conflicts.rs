@@ -21,7 +21,7 @@ use crate::engine::Node;
 use crate::text::node_name;
 use crate::view::{merged_orders, merged_rollout};
 
-/// The path of a field that is a moment, told as one.
+/// The JSON path of `restarted_ms`, which is shown as a time.
 const ANEW: &str = "spec.later.starting.anew";
 
 /// A register with more than one value.
@@ -148,7 +148,7 @@ fn first_home(siblings: &[Record]) -> Option<&Record> {
 /// When what a record says of a service was last started anew; 0 if it never was, or is no service.
 fn started_anew(record: &Record) -> u64 {
     let service = if record.id().kind == Kind::SERVICE { record.read_as::<Service>() } else { None };
-    service.map_or(0, |service| service.spec.starting().anew)
+    service.map_or(0, |service| service.spec.restarted_ms)
 }
 
 /// What makes two records of one register the same to people: manifests by the names in them, others by their value. `anew` is
@@ -170,7 +170,7 @@ fn meaning(record: &Record, anew: u64) -> Option<Vec<u8>> {
             if let Some(mut service) = record.read_as::<Service>().filter(is_changed) {
                 service.mode.job_mut().into_iter().for_each(|job| (job.since, job.again) = (Hlc(0), Hlc(0)));
                 // Whoever asked for that earlier has what he wanted.
-                let asked = &mut service.spec.later.0.starting.anew;
+                let asked = &mut service.spec.restarted_ms;
                 *asked = anew.max(*asked);
                 return Some(codec::encode(&service));
             }

@@ -313,7 +313,7 @@ fn device_text(group: &DeviceGroup) -> String {
 }
 
 fn port_texts(spec: &ServiceSpec) -> Vec<String> {
-    let outer = |index: usize, published: Option<u16>| match (published, spec.demand().range_of(index)) {
+    let outer = |index: usize, published: Option<u16>| match (published, spec.port_range(index)) {
         (Some(number), _) => number.to_string(),
         (None, Some(range)) => alloc::format!("{}-{}", range.first, range.last),
         (None, None) => "dynamic".to_string(),

@@ -23,7 +23,7 @@ pub(super) fn endpoints(view: &View, alloc: &Allocation) -> Vec<String> {
     let Some(endpoint) = &alloc.endpoint else { return Vec::new() };
     let service = view.at_revision(&alloc.replica.service, alloc.revision);
     let text = |port: &PublishedPort| {
-        let named = service.as_ref().and_then(|service| service.spec.host_ips().exclusive(&port.name)?.first());
+        let named = service.as_ref().and_then(|service| service.spec.host_ips.exclusive(&port.name)?.first());
         let address = match port.reach {
             Reach::Node => named.copied().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             Reach::Flock => endpoint.instance.unwrap_or(endpoint.node),
@@ -36,7 +36,7 @@ pub(super) fn endpoints(view: &View, alloc: &Allocation) -> Vec<String> {
 /// The public addresses of an allocation's host on which its fixed ports stay closed.
 pub(super) fn closed_addresses(view: &View, node: NodeId, alloc: &Allocation) -> Vec<String> {
     let header = view.nodes().get(&node).and_then(|known| known.header.as_deref());
-    let closed = header.map_or(&[][..], |header| &header.host_addresses().closed);
+    let closed = header.map_or(&[][..], |header| &header.host_addresses.closed);
     let service = || view.at_revision(&alloc.replica.service, alloc.revision);
     if closed.is_empty() || !alloc.phase.is_live() || service().is_none_or(|s| default_port(&s.spec).is_none()) {
         return Vec::new();
@@ -47,7 +47,7 @@ pub(super) fn closed_addresses(view: &View, node: NodeId, alloc: &Allocation) ->
 /// The first fixed port of a container whose addresses the file leaves to the node.
 fn default_port(spec: &ServiceSpec) -> Option<&PortSpec> {
     let is_default = |(index, port): &(usize, &PortSpec)| {
-        port.published.is_some() && !spec.demand().is_local(*index) && spec.host_ips().of(&port.name).is_empty()
+        port.published.is_some() && !spec.is_local_port(*index) && spec.host_ips.of(&port.name).is_empty()
     };
     let port = spec.ports.iter().enumerate().find(is_default);
     port.map(|(_, port)| port).filter(|_| !spec.workload.is_on_host_network())
@@ -137,7 +137,7 @@ fn public_addresses(view: &View) -> Public<'_> {
     let standing = view.nodes().iter().filter(|(node, _)| view.stands(**node));
     let headers = standing.filter_map(|(_, known)| known.header.as_deref());
     let engines = headers.filter(|header| header.drivers.contains(&DriverKind::Docker));
-    let closed = engines.map(|header| (header.name.to_string(), header.host_addresses().closed.as_slice()));
+    let closed = engines.map(|header| (header.name.to_string(), header.host_addresses.closed.as_slice()));
     closed.filter(|(_, closed)| !closed.is_empty()).collect()
 }
 
@@ -160,8 +160,8 @@ fn closed_port(example: &PortSpec, public: &Public<'_>) -> Option<String> {
 
 /// Warns once, at the deploy that opens a port on addresses that its nodes would keep closed.
 fn opened_port(view: &View, (key, spec): (&ServiceKey, &ServiceSpec), public: &Public<'_>) -> Option<String> {
-    let before = view.services().get(key).map(|force| force.service.spec.host_ips());
-    spec.host_ips().by_port.iter().find_map(|(name, ips)| {
+    let before = view.services().get(key).map(|force| &force.service.spec.host_ips);
+    spec.host_ips.by_port.iter().find_map(|(name, ips)| {
         let is_new = |ip: &&IpAddr| ip.is_unspecified() && before.is_none_or(|before| !before.of(name).contains(ip));
         let wildcard = ips.iter().find(is_new)?;
         let nodes = name_addresses(public, |ip| ip.is_ipv4() == wildcard.is_ipv4())?;

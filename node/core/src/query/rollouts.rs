@@ -217,7 +217,7 @@ pub fn with_followers(node: &Node, services: BTreeSet<ServiceKey>) -> BTreeSet<S
     let mut all = services;
     while let Some(key) = open.pop() {
         let follows = |(_, force): &(&ServiceKey, &InForce)| {
-            let mut after = force.service.spec.starting().after.iter();
+            let mut after = force.service.spec.depends_on.iter();
             after.any(|first| first.service == key.service && first.revision.is_some())
         };
         for (follower, _) in node.view().services_of(&key.stack).filter(follows) {

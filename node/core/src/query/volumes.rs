@@ -59,7 +59,7 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
 pub(super) fn home_name(view: &View, node: NodeId) -> String {
     let is_known = published_name(view, node).is_some();
     let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
-    homes.find_map(|home| home.name.0.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
+    homes.find_map(|home| home.name.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
 }
 
 /// Where the data is that keeps a replica off a node, and how that one is.

@@ -135,7 +135,7 @@ fn too_many(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<'_
     };
     let alone = spec.placing.affinities.iter().position(alone);
     let alone = alone.map(|number| (1, Part::Affinity(number), "an affinity that keeps its own kind away"));
-    let ranges = spec.demand().ranges.iter();
+    let ranges = spec.port_ranges.iter();
     let ranged = ranges
         .filter_map(|range| Some((range.len() / drawing(spec, range), port_of(spec, range)?, "a range of ports")));
     let bounds = [per_node, fixed, alone].into_iter().flatten().chain(ranged);
@@ -152,7 +152,7 @@ fn too_many(name: &ServiceName, service: &Service, stack: Stack<'_>, add: Add<'_
 
 /// How many ports of a replica draw from the same range.
 fn drawing(spec: &ServiceSpec, range: &PortRange) -> u32 {
-    let same = spec.demand().ranges.iter().filter(|other| (other.first, other.last) == (range.first, range.last));
+    let same = spec.port_ranges.iter().filter(|other| (other.first, other.last) == (range.first, range.last));
     u32::try_from(same.count().max(1)).unwrap_or(u32::MAX)
 }
 
@@ -163,7 +163,7 @@ fn port_of(spec: &ServiceSpec, range: &PortRange) -> Option<Part> {
 
 /// A range with fewer numbers than ports that draw from it.
 fn ranges(spec: &ServiceSpec, add: Add<'_>) {
-    for range in &spec.demand().ranges {
+    for range in &spec.port_ranges {
         let wanted = drawing(spec, range);
         let Some(part) = port_of(spec, range).filter(|_| range.len() < wanted) else { continue };
         let what =

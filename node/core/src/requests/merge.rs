@@ -80,8 +80,8 @@ impl<'a> Race<'a> {
         let others = || siblings.iter().filter(|record| specification(record) != specification(edit));
         let update = others().max_by_key(rank)?;
         let (edited, updated): (Service, Service) = (edit.read_as()?, update.read_as()?);
-        let is_later_restart = is_same_but_restarted(&edited.spec, &updated.spec)
-            && edited.spec.starting().anew >= updated.spec.starting().anew;
+        let is_later_restart =
+            is_same_but_restarted(&edited.spec, &updated.spec) && edited.spec.restarted_ms >= updated.spec.restarted_ms;
         let has_third_version = others().any(|record| specification(record) != specification(update));
         if is_later_restart || has_third_version || !is_edit(state, key, edit, update) {
             return None;
@@ -127,7 +127,7 @@ fn has_seen(record: &Record, other: &Record) -> bool {
 
 fn is_same_but_restarted(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let mut one = one.clone();
-    one.later.0.starting.anew = other.starting().anew;
+    one.restarted_ms = other.restarted_ms;
     one == *other
 }
 

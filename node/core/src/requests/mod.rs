@@ -19,8 +19,8 @@ use dunlin_gossip::engine::{Gossip, WriteError};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Asker, Attached, Removal, RemovalKind, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
-    StackManifest, StackName, Tail, Waves,
+    Asker, Removal, RemovalKind, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName,
+    StackManifest, StackName, Waves,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
@@ -284,8 +284,8 @@ impl Node {
         };
         let targets = services.iter().map(|(name, service)| (name.clone(), target(name, service))).collect();
         let ordered = self.begin_rollouts(stack, &targets, policies, stamp);
-        let attached = Tail(Attached { rollouts: ordered.rollouts });
-        let manifest = StackManifest { attached, ..manifest };
+        let rollouts = ordered.rollouts;
+        let manifest = StackManifest { rollouts, ..manifest };
         let mut batch = self.record_origin(stack, options);
         // Also what has not changed: a concurrent removal would otherwise take it out of a deploy that names it.
         for (name, service) in services {
@@ -333,7 +333,7 @@ impl Node {
         let staged = self.view.last_wave(stack).map(|wave| wave.deployed).unwrap_or_default();
         let newest = self.manifest(stack).deployed.max(staged);
         let deployed = stamp.max(Hlc(newest.0.saturating_add(1)));
-        StackManifest { deployed, services, attached: Tail::default() }
+        StackManifest { deployed, services, rollouts: BTreeMap::new() }
     }
 
     pub(crate) fn removal(&self, stack: &StackName) -> Result<Batch, Reply> {

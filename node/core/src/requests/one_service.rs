@@ -97,7 +97,7 @@ impl Node {
 
     /// Takes a service and all that is held about it away; true if the manifest named it.
     fn take_out(&self, key: &ServiceKey, manifest: &mut StackManifest, batch: &mut Batch) -> bool {
-        manifest.attached.0.rollouts.remove(&key.service);
+        manifest.rollouts.remove(&key.service);
         batch.push((RecordId::service(key), None));
         self.forget_rollouts(key, batch);
         manifest.services.remove(&key.service).is_some()
@@ -156,7 +156,7 @@ pub(crate) fn merged(
         }
         (base.services, added) = (both, extra);
         if other > hlc {
-            (hlc, base.attached) = (other, manifest.attached);
+            (hlc, base.rollouts) = (other, manifest.rollouts);
         }
     }
     Some(((hlc, base), added))

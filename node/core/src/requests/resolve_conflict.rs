@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::model::{Asker, Attached, ServiceKey, ServiceName, StackManifest, StackName, Tail};
+use dunlin_gossip::model::{Asker, ServiceKey, ServiceName, StackManifest, StackName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
@@ -44,13 +44,13 @@ impl Node {
                     Some(payload) => {
                         if let Some(rollout) = self.settled_rollout(&key, payload, stamp) {
                             batch.push((RecordId::rollout(&key), Some(rollout)));
-                            manifest.attached.rollouts.insert(service.clone(), stamp);
+                            manifest.rollouts.insert(service.clone(), stamp);
                         }
                         manifest.services.insert(service, stamp);
                     }
                     None => {
                         self.forget_rollouts(&key, &mut batch);
-                        manifest.attached.rollouts.remove(&service);
+                        manifest.rollouts.remove(&service);
                         manifest.services.remove(&service);
                     }
                 }
@@ -102,8 +102,7 @@ impl Node {
                 services.insert(name.clone(), stamp);
             }
         }
-        let attached = Tail(Attached { rollouts });
-        let manifest = StackManifest { attached, ..self.next_manifest(stack, stamp, services) };
+        let manifest = StackManifest { rollouts, ..self.next_manifest(stack, stamp, services) };
         batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
         batch.extend(self.unstaging(stack));
         Ok(batch)
@@ -150,7 +149,7 @@ impl Node {
             batch.push((service, Some(value)));
             *at = stamp;
             // Who pauses a rollout names it nowhere.
-            let at = manifest.attached.rollouts.get(name).copied();
+            let at = manifest.rollouts.get(name).copied();
             match named(&rollout, at.unwrap_or_default()) {
                 Some(order) => {
                     batch.push((rollout, Some(order)));
@@ -161,7 +160,7 @@ impl Node {
                 None => {}
             }
         }
-        manifest.attached = Tail(Attached { rollouts });
+        manifest.rollouts = rollouts;
         for (key, ..) in self.view.held(stack).filter(|(key, ..)| !manifest.services.contains_key(&key.service)) {
             batch.push((RecordId::service(key), None));
             self.forget_rollouts(key, &mut batch);

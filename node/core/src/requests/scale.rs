@@ -35,7 +35,7 @@ impl Node {
         let mut batch = Batch::from([(register, Some(payload))]);
         if let Some(rollout) = self.scaled_rollout(key, replicas, stamp) {
             batch.extend(rollout);
-            manifest.attached.rollouts.insert(key.service.clone(), stamp);
+            manifest.rollouts.insert(key.service.clone(), stamp);
         }
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
         Ok((batch, warning.into_iter().collect()))

@@ -128,7 +128,7 @@ fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<String>, warnings: 
 /// Checks for how long clients may keep the names of what is new. Older nodes let in more, and what is there already stays.
 pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), String> {
     const MOST: u32 = Naming::MAX_TTL;
-    let ttls = services.iter().map(|(name, service)| (name, service.spec.naming().ttl));
+    let ttls = services.iter().map(|(name, service)| (name, service.spec.naming.ttl));
     let longer = ttls.filter(|(_, ttl)| *ttl > MOST);
     let fault = |(name, ttl): (&ServiceName, u32)| {
         format!("{stack}/{name}: a TTL of {ttl} s; choose {MOST} s at most, what stops waits no longer for clients")
@@ -146,7 +146,7 @@ pub(crate) fn order(
 ) -> Result<(), String> {
     let mut faults = Vec::new();
     for (name, service) in services.iter().filter(|(name, _)| is_new(name)) {
-        for Dependency { service: first, until, .. } in &service.spec.starting().after {
+        for Dependency { service: first, until, .. } in &service.spec.depends_on {
             let mode = services.get(first).map(|service| service.mode);
             let what = match mode {
                 _ if first == name => "itself: remove that from its 'depends_on'".to_string(),
@@ -183,7 +183,7 @@ fn needs(
         let is_own = |near: &&Affinity| near.stack.as_ref().is_none_or(|of| of == stack);
         let near = next.spec.placing.affinities.iter().filter(|near| !near.anti && near.weight.is_none());
         open.extend(near.filter(is_own).map(|near| &near.service));
-        open.extend(next.spec.starting().after.iter().map(|first| &first.service));
+        open.extend(next.spec.depends_on.iter().map(|first| &first.service));
     }
     false
 }
@@ -201,7 +201,7 @@ pub(crate) fn staged(stack: &StackName, services: &BTreeMap<ServiceName, Service
 
 /// What the author of such a deploy should know of its order.
 pub(crate) fn unordered(services: &BTreeMap<ServiceName, Service>) -> Option<String> {
-    let has_order = services.values().any(|service| !service.spec.starting().after.is_empty());
+    let has_order = services.values().any(|service| !service.spec.depends_on.is_empty());
     has_order.then(|| "the nodes of the first wave begin everything at once, whatever 'depends_on' says".to_string())
 }
 
@@ -227,7 +227,7 @@ fn shape(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<String>) {
 /// A name that leads nowhere, since no port is reached from other nodes.
 fn nameless(key: &ServiceKey, service: &Service, warnings: &mut Vec<String>) {
     let spec = &service.spec;
-    let all_local = (0..spec.ports.len()).all(|port| spec.demand().is_local(port));
+    let all_local = (0..spec.ports.len()).all(|port| spec.is_local_port(port));
     // A container without a network of its own cannot publish a port.
     let cannot_publish =
         |option: &ContainerOption| matches!(option, ContainerOption::NetworkOf(_) | ContainerOption::NoNetwork);

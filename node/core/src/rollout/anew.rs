@@ -72,7 +72,7 @@ impl Node {
             // What failed must not come back by this.
             service.spec = force.service.spec.clone();
         }
-        service.spec.later.0.starting.anew = self.next_anew(key, &service.spec, stamp);
+        service.spec.restarted_ms = self.next_anew(key, &service.spec, stamp);
         let payload = codec::encode(&service);
         if has_gone_back {
             // A newer version may have written the one that is in force, too.
@@ -126,7 +126,7 @@ impl Node {
     /// A moment that makes another revision of a specification than any that is known, however wrong clocks were.
     fn next_anew(&self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc) -> u64 {
         let known = self.view.kept(key).map(|(_, kept)| &kept.service.spec).chain([spec]);
-        let last = known.map(|spec| spec.starting().anew).max().unwrap_or(0);
+        let last = known.map(|spec| spec.restarted_ms).max().unwrap_or(0);
         stamp.wall().0.max(last.saturating_add(1))
     }
 
@@ -139,7 +139,7 @@ impl Node {
         let mut services = services.clone();
         for (name, service) in &mut services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-            service.spec.later.0.starting.anew = self.last_anew(&key);
+            service.spec.restarted_ms = self.last_anew(&key);
         }
         services
     }
@@ -149,7 +149,7 @@ impl Node {
         let on_disk = self.view.asked(key).map(|(revision, _)| revision);
         let coming = self.last_asked(key).filter(|(asked, _)| Some(*asked) != on_disk);
         let coming = coming.and_then(|(_, record)| record.read_as::<Service>());
-        coming.map_or_else(|| self.view.anew(key), |service| service.spec.starting().anew)
+        coming.map_or_else(|| self.view.anew(key), |service| service.spec.restarted_ms)
     }
 
     /// True if a known revision says the same as a specification, but for what only made all begin anew: an order, or a
@@ -157,9 +157,9 @@ impl Node {
     pub(super) fn is_but_anew(&self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
         let plain = |spec: &ServiceSpec| {
             let mut spec = spec.clone();
-            let starting = &mut spec.later.0.starting;
-            starting.anew = 0;
-            starting.after.iter_mut().for_each(|first| first.revision = None);
+
+            spec.restarted_ms = 0;
+            spec.depends_on.iter_mut().for_each(|first| first.revision = None);
             spec
         };
         self.view.at_revision(key, revision).is_some_and(|known| plain(&known.spec) == plain(spec))

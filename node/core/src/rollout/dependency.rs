@@ -51,8 +51,7 @@ mod tests {
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation, NodeId};
     use dunlin_gossip::model::{
-        Asker, Behind, Dependency, Later, Mode, Service, ServiceName, ServiceSpec, StackManifest, StackName, Starting,
-        Tail, Workload,
+        Asker, Dependency, Mode, Service, ServiceName, ServiceSpec, StackManifest, StackName, Workload,
     };
     use dunlin_gossip::time::Instant;
     use dunlin_gossip::wire::{Context, Record, RecordId, codec};
@@ -71,8 +70,7 @@ mod tests {
         let [db, web] = ["db", "web"].map(|name| ServiceName::new(name).expect("a name"));
         let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
         let of = |service: &ServiceName, after: Vec<Dependency>| {
-            let later = Later { starting: Tail(Starting { after, ..Starting::default() }), ..Later::default() };
-            let spec = ServiceSpec { later: Behind(later), ..ServiceSpec::bare(Workload::program("server")) };
+            let spec = ServiceSpec { depends_on: after, ..ServiceSpec::bare(Workload::program("server")) };
             write(RecordId::service(&key(service)), codec::encode(&Service { mode: Mode::Replicated(1), spec }))
         };
         let first = Dependency { service: db.clone(), until: Until::Started, revision: None };

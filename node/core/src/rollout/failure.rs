@@ -10,9 +10,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, Allocation, Failure, FailureAction, RefusalReason, ReplicaKey, RevisionId, Slot, Tail,
-};
+use dunlin_gossip::model::{AllocId, Allocation, Failure, FailureAction, RefusalReason, ReplicaKey, RevisionId, Slot};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
@@ -63,7 +61,7 @@ impl Node {
         // Who still copies knows some of them only.
         let knows_all = self.gossip.is_synced() && !self.gossip.owes_copy();
         let is_own = matches!(replica.slot, Slot::Node(_));
-        let among = Tail(if is_own && knows_all { self.view.count_nodes() } else { 0 });
+        let among = if is_own && knows_all { self.view.count_nodes() } else { 0 };
         let failure = Failure { attempt, replica, revision, node: self.me, reason: why.to_string(), at, among };
         self.log.replica(self.me, &failure.replica, RefusalEvent::RevisionFailed { revision, detail: why.into() });
         let batch = Vec::from([(register, Some(codec::encode(&failure)))]);

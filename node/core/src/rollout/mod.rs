@@ -114,7 +114,7 @@ impl Node {
         // What a drained node has at an older revision leaves when its turn comes.
         self.mark_leaving(service, now);
         // Labels of an older revision came later than what runs at it.
-        if self.view.kept(service).any(|(_, kept)| !kept.service.spec.labels().is_empty()) {
+        if self.view.kept(service).any(|(_, kept)| !kept.service.spec.labels.is_empty()) {
             self.names.service(service);
         }
     }

@@ -336,7 +336,7 @@ impl Node {
         self.put_aside(key, to, begun.as_ref().and_then(|rollout| rollout.from), &mut batch);
         if let Some(rollout) = begun {
             batch.push((RecordId::rollout(key), Some(codec::encode(&rollout))));
-            manifest.attached.rollouts.insert(key.service.clone(), stamp);
+            manifest.rollouts.insert(key.service.clone(), stamp);
         }
         batch
     }

@@ -17,8 +17,8 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Asker, Attached, Outcome, Phase, ReplicaKey, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackManifest,
-    StackName, Tail, Verdict, Wave, Waves as Asked,
+    Asker, Outcome, Phase, ReplicaKey, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackManifest, StackName,
+    Verdict, Wave, Waves as Asked,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
@@ -358,8 +358,8 @@ impl Node {
         let services = wave.services.keys().map(|name| (name.clone(), stamp)).collect();
         let ordered = self.begin_rollouts(stack, &targets, &wave.policies, stamp);
         batch.extend(ordered.batch);
-        let attached = Tail(Attached { rollouts: ordered.rollouts });
-        let manifest = StackManifest { deployed: wave.deployed, services, attached };
+        let rollouts = ordered.rollouts;
+        let manifest = StackManifest { deployed: wave.deployed, services, rollouts };
         batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
         batch.extend(self.unstaging(stack));
         let asker = state.value(&RecordId::wave(stack)).map(Record::asker).unwrap_or_default();

@@ -32,7 +32,7 @@ pub(crate) fn renew_dependents(services: &mut BTreeMap<ServiceName, Service>) {
     // Depth first: a service comes up a second time, after everything that it names.
     while let Some(name) = open.pop() {
         let Some(service) = services.get_mut(&name).filter(|_| !revisions.contains_key(&name)) else { continue };
-        let named = service.spec.later.0.starting.0.after.iter_mut().filter(|first| first.revision.is_some());
+        let named = service.spec.depends_on.iter_mut().filter(|first| first.revision.is_some());
         if entered.insert(name.clone()) {
             open.extend([name].into_iter().chain(named.map(|first| first.service.clone())));
             continue;

@@ -19,8 +19,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Behind, Home, Mount, MountSource, Phase, ReplicaKey, ServiceKey, ServiceSpec, StackName, Tail,
-    VolumeName,
+    AllocId, Allocation, Home, Mount, MountSource, Phase, ReplicaKey, ServiceKey, ServiceSpec, StackName, VolumeName,
 };
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
@@ -45,10 +44,10 @@ impl Node {
         let has_run = |own: &&Own| own.record.holds_room() && own.record.endpoint.is_some();
         let is_vacant = |volume: &VolumeName| !self.owned.map.values().filter(has_run).any(|own| own.uses(volume));
         let vacant: BTreeSet<VolumeName> = new.iter().filter(|volume| is_vacant(volume)).cloned().collect();
-        let (since, name) = (self.home_since(wall), Behind(Some(self.config.header.name.clone())));
+        let (since, name) = (self.home_since(wall), Some(self.config.header.name.clone()));
         let home = |volume: &VolumeName| {
             let home = spec.home(&replica.service.stack, volume, since, self.me);
-            Home { vacant: Tail(vacant.contains(volume)), name: name.clone(), ..home }
+            Home { vacant: vacant.contains(volume), name: name.clone(), ..home }
         };
         let homes = new.iter().map(|volume| (volume.clone(), Some(home(volume)))).collect();
         if self.view.homes().elsewhere((replica, spec), self.me).is_some() || !self.settle(homes, now, wall) {
@@ -73,13 +72,13 @@ impl Node {
     /// The volumes of a replica that have been in use here: their data is to be here when it starts.
     pub(crate) fn data_here(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<VolumeName> {
         let homes = self.view.volumes();
-        let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == self.me && !*home.vacant);
+        let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == self.me && !home.vacant);
         placement::data(replica, spec).filter(is_here).collect()
     }
 
     /// The home of a volume, if it is here and written down as that of nothing that has started.
     fn vacant_home(&self, volume: &VolumeName) -> Option<&Home> {
-        self.view.volumes().get(volume).filter(|home| home.node == self.me && *home.vacant)
+        self.view.volumes().get(volume).filter(|home| home.node == self.me && home.vacant)
     }
 
     /// Since when a home is one that is written now. By a clock that is ahead it would seem to be younger than it is.
@@ -93,7 +92,7 @@ impl Node {
             return;
         }
         let since = self.home_since(wall);
-        let occupied = |home: &Home| Home { since, vacant: Tail(false), ..home.clone() };
+        let occupied = |home: &Home| Home { since, vacant: false, ..home.clone() };
         let here = self.owned.occupied.iter().filter_map(|volume| Some((volume, self.vacant_home(volume)?)));
         let homes: Vec<_> = here.map(|(volume, home)| (volume.clone(), Some(occupied(home)))).collect();
         if homes.is_empty() || self.settle(homes, now, wall) {
@@ -133,7 +132,7 @@ impl Node {
             let rest = others.iter().min();
             let is_in_force = own.iter().any(|own| rest.is_none_or(|rest| own < rest));
             // One write takes the place of all: of several others that have data none is to be lost.
-            let is_outdone = others.len() == 1 && rest.is_some_and(|home| !*home.vacant);
+            let is_outdone = others.len() == 1 && rest.is_some_and(|home| !home.vacant);
             if own.is_empty() || is_in_force || is_outdone {
                 over.insert(volume.clone());
                 homes.extend((!own.is_empty()).then(|| (volume.clone(), rest.cloned())));
@@ -163,13 +162,13 @@ impl Node {
     /// True if nothing has started at a home. Its node may have gone before it could say so there: its claims may tell.
     fn is_unused_home(&self, volume: &VolumeName, home: &Home) -> bool {
         let mut claims = self.view.mounting(volume).flat_map(|service| self.view.of_service(service));
-        *home.vacant && !claims.any(|(node, _, alloc)| node == home.node && alloc.endpoint.is_some())
+        home.vacant && !claims.any(|(node, _, alloc)| node == home.node && alloc.endpoint.is_some())
     }
 
     /// A node may have gone: homes that it took for what had not started yet go with it. So do those of others that
     /// went before, where it was this node that would have taken them away.
     pub(crate) fn look_at_homes(&mut self, node: NodeId, now: Instant) {
-        let is_void = |home: &Home| *home.vacant && !self.view.stands(home.node);
+        let is_void = |home: &Home| home.vacant && !self.view.stands(home.node);
         if !self.view.stands(node) && self.view.volumes().values().any(is_void) {
             self.look_at_orders(now);
         }
@@ -280,16 +279,16 @@ impl Node {
         let home = |node: NodeId| -> Result<Vec<u8>, Reply> {
             let admitted = self.belonging(node)?;
             let header = self.view.nodes().get(&node).and_then(|known| known.header.as_ref());
-            let name = Behind(Some(header.map_or(admitted.name, |header| header.name.clone())));
+            let name = Some(header.map_or(admitted.name, |header| header.name.clone()));
             let (since, stack) = (self.home_since(wall), stack.clone());
-            Ok(codec::encode(&Home { since, node, stack, vacant: Tail(false), name }))
+            Ok(codec::encode(&Home { since, node, stack, vacant: false, name }))
         };
         Ok(Vec::from([(RecordId::volume(volume), to.map(home).transpose()?)]))
     }
 
     /// What people should know whose volumes are on a node that goes for good.
     pub(crate) fn lost_with(&self, node: NodeId) -> Option<String> {
-        let there = self.view.volumes().iter().filter(|(_, home)| home.node == node && !*home.vacant);
+        let there = self.view.volumes().iter().filter(|(_, home)| home.node == node && !home.vacant);
         let names: Vec<String> = there.map(|(volume, _)| volume.to_string()).collect();
         (!names.is_empty()).then(|| {
             format!(

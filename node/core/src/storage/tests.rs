@@ -394,7 +394,7 @@ fn changed_file_restarts_the_dependents_that_ask_for_it() {
     let first = Dependency { service: name("web"), until: Until::Started, revision: Some(RevisionId(1)) };
     let of = |content: &[u8]| {
         let world = config("/p/app.yml").local(1, "/p/app.yml", Kind::File, content).mount("app", "/x:ro", ABSOLUTE);
-        world.with("app", |app| app.spec.later.0.starting.0.after.push(first.clone())).decide().spec("app").clone()
+        world.with("app", |app| app.spec.depends_on.push(first.clone())).decide().spec("app").clone()
     };
     assert_eq!(of(b"a"), of(b"a"));
     assert_ne!(of(b"a"), of(b"b"));

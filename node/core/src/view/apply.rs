@@ -236,7 +236,7 @@ impl View {
         if let Some((_, manifest)) = self.stacks.get(stack) {
             let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
             let services = manifest.services.keys().map(|service| RecordId::service(&key(service)));
-            let rollouts = manifest.attached.rollouts.keys().map(|service| RecordId::rollout(&key(service)));
+            let rollouts = manifest.rollouts.keys().map(|service| RecordId::rollout(&key(service)));
             let named: Vec<RecordId> = services.chain(rollouts).collect();
             named.iter().for_each(|id| self.note_deleted(state, id));
         }
@@ -249,7 +249,7 @@ impl View {
         let forgotten = || {
             let ServiceKey { stack, service } = service_key(&id.key)?;
             let (_, manifest) = self.stacks.get(&stack)?;
-            let stamps = if id.kind == Kind::ROLLOUT { &manifest.attached.rollouts } else { &manifest.services };
+            let stamps = if id.kind == Kind::ROLLOUT { &manifest.rollouts } else { &manifest.services };
             stamps.get(&service).copied().filter(|stamp| *stamp < state.settled_below())
         };
         let last = state.siblings(id).iter().map(Record::hlc).max().or_else(forgotten);
@@ -278,7 +278,7 @@ impl View {
 
     /// The services with rules about who else is there that must hold, and what they say.
     fn rules(&self) -> impl Iterator<Item = (&ServiceKey, &Placing)> {
-        self.particular.iter().filter_map(|key| Some((key, &*self.services.get(key)?.service.spec.placing)))
+        self.particular.iter().filter_map(|key| Some((key, &self.services.get(key)?.service.spec.placing)))
     }
 
     /// Who must keep away from whom.

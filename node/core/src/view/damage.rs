@@ -32,7 +32,7 @@ impl View {
         let (_, manifest) = self.stacks.get(&stack)?;
         let named = match id.kind {
             Kind::SERVICE => &manifest.services,
-            Kind::ROLLOUT => &manifest.attached.rollouts,
+            Kind::ROLLOUT => &manifest.rollouts,
             _ => return None,
         };
         named.contains_key(&service).then_some(stack)
@@ -55,7 +55,7 @@ impl View {
         };
         let mut sound = manifest.clone();
         sound.services.retain(|service, _| is_sound(service, RecordId::service));
-        sound.attached.rollouts.retain(|service, _| is_sound(service, RecordId::rollout));
+        sound.rollouts.retain(|service, _| is_sound(service, RecordId::rollout));
         Cow::Owned(sound)
     }
 }

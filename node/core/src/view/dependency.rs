@@ -28,7 +28,7 @@ impl View {
         if self.followers.get(service) != Some(&false) || self.waits_for_nobody(service) {
             return None;
         }
-        let after = &self.services.get(service)?.service.spec.starting().after;
+        let after = &self.services.get(service)?.service.spec.depends_on;
         after.iter().find(|first| !self.has_come(&service.stack, first))
     }
 
@@ -75,7 +75,7 @@ impl View {
 
     fn goes_after(&self, service: &ServiceKey, first: &ServiceKey) -> bool {
         let is_after = |force: &InForce| {
-            let mut after = force.service.spec.starting().after.iter();
+            let mut after = force.service.spec.depends_on.iter();
             after.any(|dependency| dependency.service == first.service)
         };
         service.stack == first.stack && self.services.get(service).is_some_and(is_after)
@@ -165,7 +165,7 @@ impl View {
     }
 
     fn is_held_back(&self, service: &ServiceKey, force: &InForce) -> bool {
-        !force.service.spec.starting().after.is_empty()
+        !force.service.spec.depends_on.is_empty()
             // What a rollout went back to of itself has run before.
             && !self.is_rolled_back(service)
             && !self.of_service(service).any(|(.., alloc)| self.is_as_wanted(alloc))
@@ -187,8 +187,7 @@ pub(crate) mod tests {
 
     use dunlin_gossip::contract::MemberState;
     use dunlin_gossip::model::{
-        Behind, Epoch, HealthCheck, Later, Mode, Probe, RefusalReason, Service, ServiceName, ServiceSpec, Starting,
-        Tail, Workload,
+        Epoch, HealthCheck, Mode, Probe, RefusalReason, Service, ServiceName, ServiceSpec, Workload,
     };
     use dunlin_gossip::time::{Duration, Instant, Wall};
 
@@ -209,11 +208,10 @@ pub(crate) mod tests {
     /// Two replicas of a program are wanted, after these.
     fn want(view: &mut View, name: &str, program: &str, after: &[(&str, Until)]) {
         let first = |(name, until): &(&str, Until)| Dependency { service: named(name), until: *until, revision: None };
-        let starting = Tail(Starting { after: after.iter().map(first).collect(), ..Starting::default() });
-        let later = Behind(Later { starting, ..Later::default() });
+        let depends_on = after.iter().map(first).collect();
         let (probe, second) = (Probe::Command(Vec::new()), Duration::from_secs(1));
         let health = Some(HealthCheck { probe, interval: second, timeout: second, retries: 1, start_period: second });
-        let spec = ServiceSpec { later, health, ..ServiceSpec::bare(Workload::program(program)) };
+        let spec = ServiceSpec { depends_on, health, ..ServiceSpec::bare(Workload::program(program)) };
         let before = view.services().get(&key(name)).map(|force| force.revision);
         view.suppose(&key(name), Some(Service { mode: Mode::Replicated(2), spec }));
         view.note_follower(&key(name), before);

@@ -440,6 +440,7 @@ impl View {
             (Some(old), Some(new)) => {
                 counts(old) == counts(new)
                     && old.held == new.held
+                    && old.relieves == new.relieves
                     && old.ports == new.ports
                     && old.replica == new.replica
             }

@@ -111,7 +111,7 @@ impl NodeView {
         for alloc in self.allocations.values().filter(|a| a.holds_room()).skip(skipped) {
             let (room, devices) = (held(alloc), alloc.held.as_ref().map(|held| &*held.devices).unwrap_or_default());
             self.reserved = self.reserved.plus(&room);
-            self.learnt = self.learnt.plus(&alloc.learnt.0);
+            self.learnt = self.learnt.plus(&alloc.learnt);
             device::take(&mut self.units, devices);
             self.taken.extend(alloc.ports.iter().map(|p| (p.protocol, p.outer)));
             if alloc.phase.is_live() {

@@ -31,7 +31,7 @@ pub struct RefusalView {
 
 impl RefusalView {
     pub(crate) fn new(refusal: Refusal, until: Instant) -> Self {
-        Self { revision: refusal.revision, reason: refusal.reason, holder: refusal.holder.0, until }
+        Self { revision: refusal.revision, reason: refusal.reason, holder: refusal.holder, until }
     }
 }
 

@@ -113,7 +113,7 @@ impl View {
     pub(crate) fn anew(&self, service: &ServiceKey) -> u64 {
         let force = self.services.get(service).map(|force| &force.service);
         let wanted = force.or_else(|| self.asked(service).map(|(_, service)| service));
-        wanted.map_or(0, |service| service.spec.starting().anew)
+        wanted.map_or(0, |service| service.spec.restarted_ms)
     }
 
     /// True if a service's rollout went back of itself.
@@ -148,7 +148,7 @@ impl View {
             Some(mode) if mode.count().is_some() => mode.count().map_or(0, u64::from),
             Some(_) => {
                 // Who failed tells how many there were: whoever joins or leaves later changes nothing of it.
-                let told = self.failures(service, revision).map(|failure| failure.among.0).max();
+                let told = self.failures(service, revision).map(|failure| failure.among).max();
                 // In earlier builds nobody did. Who failed and was removed since was one of them.
                 let is_unknown = |node: &NodeId| self.nodes.get(node).is_none_or(|known| known.header.is_none());
                 let gone = slots.iter().filter(|slot| matches!(slot, Slot::Node(node) if is_unknown(node))).count();
@@ -328,7 +328,7 @@ fn revision_key(key: &[u8]) -> Option<(ServiceKey, RevisionId)> {
 mod tests {
     use alloc::string::String;
 
-    use dunlin_gossip::model::{Mode, ServiceName, StackManifest, Tail, Workload};
+    use dunlin_gossip::model::{Mode, ServiceName, StackManifest, Workload};
     use dunlin_gossip::time::Wall;
 
     use super::*;
@@ -357,7 +357,7 @@ mod tests {
         let replica = ReplicaKey { service: key.clone(), slot: Slot::Node(node(1)) };
         let register = RecordId::failure(&replica, new);
         let reason = String::new();
-        let among = Tail(0);
+        let among = 0;
         let mut failure = Failure { attempt: at, replica, revision: new, node: node(1), reason, at: Wall(0), among };
         view.rollouts.failed.insert(key.clone(), [(register.clone(), failure.clone())].into());
         view.set_header(node(1), Some(Arc::new(test_node::header())));
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(view.services()[&key].revision, new, "one of four is borne");
         view.set_header(node(1), None);
         assert!(view.weigh_failures().is_empty(), "who is removed was one of four all the same");
-        failure.among = Tail(3);
+        failure.among = 3;
         view.rollouts.failed.insert(key.clone(), [(register, failure)].into());
         assert_eq!(view.weigh_failures().len(), 1);
         assert_eq!(view.services()[&key].revision, old, "one of three is not borne");

@@ -24,7 +24,7 @@ pub(super) enum Settled {
 impl View {
     /// True once every register that a manifest names is held with its stamp or a later one, or was deleted since.
     pub(super) fn is_complete(&self, stack: &StackName, manifest: &StackManifest) -> bool {
-        let mut named = manifest.services.keys().chain(manifest.attached.rollouts.keys());
+        let mut named = manifest.services.keys().chain(manifest.rollouts.keys());
         named.all(|service| self.has_records(stack, manifest, service))
     }
 
@@ -38,8 +38,7 @@ impl View {
         let has_rollout = |stamp: &Hlc| {
             self.rollout(&key).is_some_and(|(hlc, _)| hlc >= stamp) || is_deleted(&RecordId::rollout(&key), stamp)
         };
-        manifest.services.get(service).is_none_or(has_service)
-            && manifest.attached.rollouts.get(service).is_none_or(has_rollout)
+        manifest.services.get(service).is_none_or(has_service) && manifest.rollouts.get(service).is_none_or(has_rollout)
     }
 
     /// Puts a stack's manifest in force, if all of it is here.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Behind, Home, ReplicaKey, ServiceKey, ServiceSpec, Tail, VolumeName};
+use dunlin_gossip::model::{Home, ReplicaKey, ServiceKey, ServiceSpec, VolumeName};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -75,7 +75,7 @@ impl View {
     pub fn with_homes(&self, homes: &[FoundHome]) -> Self {
         let mut view = self.clone();
         for FoundHome { volume, node, stack } in homes.iter().cloned() {
-            let home = Home { since: Hlc::default(), node, stack, vacant: Tail(false), name: Behind(None) };
+            let home = Home { since: Hlc::default(), node, stack, vacant: false, name: None };
             view.set_home(&volume, Some(home));
         }
         view
@@ -87,7 +87,7 @@ impl View {
         let homes: Option<Vec<Home>> = live.map(Record::read_as).collect();
         let Some(homes) = homes else { return Change::Unreadable };
         let (volume, home) = (VolumeName(name.to_string()), homes.into_iter().min());
-        let before = self.volumes.get(&volume).filter(|before| !*before.vacant);
+        let before = self.volumes.get(&volume).filter(|before| !before.vacant);
         // Of data that there was only people say anything else, be it that it is back where it was.
         let had_data = before.is_some() && before != home.as_ref();
         let has_moved = self.set_home(&volume, home);

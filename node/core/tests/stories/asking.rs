@@ -9,8 +9,8 @@ use dunlin_core::query::{self, ServiceRow};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, Cron, DeviceGroup, DeviceRequest, HealthCheck, Job, Mode, Prefer, Probe,
-    RestartCondition, RolloutPolicy, Service, ServiceName, Skew, StackName, Supply, Tail, Taint, UpdateOrder,
-    UpdatePolicy, Workload,
+    RestartCondition, RolloutPolicy, Service, ServiceName, Skew, StackName, Supply, Taint, UpdateOrder, UpdatePolicy,
+    Workload,
 };
 use dunlin_gossip::time::Duration;
 
@@ -171,7 +171,7 @@ fn a_name_that_never_had_an_address_loses_none() {
     let mut flock = Flock::new(2);
     let (mut silent, mut own) = (service(2), service(2));
     silent.spec.ports.clear();
-    own.spec.placing.tolerance.demand.local.push(0);
+    own.spec.local_ports.push(0);
     flock.deploy(0, &[("own", own), ("silent", silent), ("web", service(2))]);
     flock.until("all is up", 5, |f| ["own", "silent", "web"].iter().all(|name| f.is_up(name, 2)));
     flock.run(Duration::from_secs(5));
@@ -186,7 +186,7 @@ fn a_name_that_never_had_an_address_loses_none() {
 fn what_nodes_that_come_would_take_for_their_share_is_told() {
     let mut flock = Flock::new(3);
     let mut settled = service(3);
-    settled.spec.placing.tolerance.demand.standing.besides.stays = true;
+    settled.spec.placing.stays = true;
     flock.deploy(0, &[("web", service(9)), ("db", settled)]);
     flock.until("all is up", 3, |f| f.is_up("web", 9) && f.is_up("db", 3));
     flock.run(Duration::from_secs(5));
@@ -267,7 +267,7 @@ fn devices_are_given_once_and_told_by_number() {
         DeviceGroup { kind: "gpu".into(), model: "T4".into(), count: 2 },
     ];
     let mut header = flock.hosts[1].header.clone();
-    header.supply = Tail(Supply { devices, ..Supply::default() });
+    header.supply = Supply { devices, ..Supply::default() };
     flock.later(1, Duration::ZERO, Input::Host(Box::new(header)));
     flock.run(Duration::from_secs(2));
     let asks = |count, milli| {
@@ -569,7 +569,7 @@ fn the_devices_of_what_moves_are_free_again_where_it_was() {
     for n in 0..2 {
         let devices = vec![DeviceGroup { kind: "gpu".into(), model: "T4".into(), count: 4 }];
         let mut header = flock.hosts[n].header.clone();
-        header.supply = Tail(Supply { devices, ..Supply::default() });
+        header.supply = Supply { devices, ..Supply::default() };
         flock.later(n, Duration::ZERO, Input::Host(Box::new(header)));
     }
     flock.run(Duration::from_secs(2));

@@ -3,8 +3,8 @@
 use dunlin_core::contract::{Ack, Exit, OrderEdit, ProblemKind, Request, RolloutOrder, StartSpec};
 use dunlin_core::query::{self, ask};
 use dunlin_gossip::model::{
-    Behind, Dependency, HealthCheck, Job, Later, Mode, Probe, Resources, RestartCondition, RolloutPolicy, Service,
-    ServiceName, ServiceSpec, Starting, Tail, Until, UpdatePolicy,
+    Dependency, HealthCheck, Job, Mode, Probe, Resources, RestartCondition, RolloutPolicy, Service, ServiceName,
+    ServiceSpec, Until, UpdatePolicy,
 };
 use dunlin_gossip::time::Duration;
 
@@ -19,8 +19,7 @@ fn going(mut service: Service, version: &str, after: &[(&str, Until)]) -> Servic
         let service = ServiceName::new(name).expect("a name");
         Dependency { service, until: *until, revision: None }
     };
-    let starting = Tail(Starting { after: after.iter().map(first).collect(), ..Starting::default() });
-    service.spec.later = Behind(Later { starting, ..Later::default() });
+    service.spec.depends_on = after.iter().map(first).collect();
     service.spec.environment.insert("VERSION".into(), version.into());
     service
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use dunlin_core::contract::{DriverEvent, Input};
 use dunlin_core::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
-    Behind, Dependency, DriverKind, FailureAction, Image, Later, Mode, RolloutPolicy, Service, ServiceName, Starting,
-    Tail, Until, UpdatePolicy, Workload,
+    Dependency, DriverKind, FailureAction, Image, Mode, RolloutPolicy, Service, ServiceName, Until, UpdatePolicy,
+    Workload,
 };
 
 use super::flock::{Flock, service};
@@ -132,9 +132,8 @@ fn a_node_that_cannot_fetch_the_image_of_a_global_service_holds_up_no_other() {
     flock.hosts[0].broken = true;
     let name = ServiceName::new("each").expect("a name");
     let first = Dependency { service: name, until: Until::Started, revision: None };
-    let starting = Tail(Starting { after: vec![first], ..Starting::default() });
     let mut next = service(1);
-    next.spec.later = Behind(Later { starting, ..Later::default() });
+    next.spec.depends_on = vec![first];
     flock.deploy(0, &[each("each:2"), ("next", next)]);
     flock.until("the others are new", 60, |f| at(f, "each:2") == 2 && f.is_up("each", 3));
     flock.until("what goes after it has begun", 60, |f| f.is_up("next", 1));

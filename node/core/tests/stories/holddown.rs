@@ -9,7 +9,7 @@ use crate::flock::{Flock, service};
 fn flaps(flock: &Flock, of: usize) -> u32 {
     let view = flock.hosts[0].node.as_ref().expect("it runs").view();
     let header = view.nodes().get(&flock.hosts[of].id).and_then(|known| known.header.clone());
-    header.map_or(0, |header| header.later.0.flaps.count)
+    header.map_or(0, |header| header.flaps.count)
 }
 
 /// Replicas that run on others than the second host.

@@ -7,7 +7,7 @@ use dunlin_core::contract::{Ack, OrderEdit, ProblemKind, Request};
 use dunlin_core::query;
 use dunlin_gossip::model::{
     Canary, ContainerOption, DriverKind, HealthCheck, Image, Mode, Probe, Promotion, Protocol, RolloutPolicy, Service,
-    Tail, Workload,
+    Workload,
 };
 use dunlin_names::Wanted;
 
@@ -19,7 +19,7 @@ fn a_name_that_will_lead_nowhere_is_told_at_the_deploy() {
     let mut flock = Flock::new(1);
     let (mut silent, mut local) = (service(1), service(1));
     silent.spec.ports.clear();
-    local.spec.placing.0.tolerance.0.demand.0.local.push(0);
+    local.spec.local_ports.push(0);
     let reply = flock.deploy(0, &[("web", service(1)), ("silent", silent), ("local", local)]);
     let warnings = &written(&reply).warnings;
     assert_eq!(warnings.len(), 2, "{warnings:?}");
@@ -75,7 +75,7 @@ fn what_stops_runs_on_for_those_who_have_its_address() {
 fn in_a_rollout_labels_lead_to_the_revision_that_has_them() {
     let labelled = |replicas, version: &str, tag: Option<&str>| {
         let mut service: Service = service(replicas);
-        let labels = &mut service.spec.placing.tolerance.demand.standing.besides.labels;
+        let labels = &mut service.spec.labels;
         labels.insert("version".into(), version.into());
         labels.extend(tag.map(|tag| (tag.to_owned(), String::new())));
         service
@@ -107,7 +107,7 @@ fn what_runs_on_a_node_of_both_families_has_both_addresses() {
     let second: IpAddr = "fd00::2".parse().expect("an address");
     for told in [Some(second), None] {
         flock.kill_agent(1);
-        flock.hosts[1].header.supply.presence.second_address = Tail(told);
+        flock.hosts[1].header.second_address = told;
         flock.boot(1);
         let expected: Vec<IpAddr> = told.into_iter().collect();
         flock.until("every name of it follows", 20, |f| {
@@ -132,7 +132,7 @@ fn a_process_has_those_addresses_of_its_node_at_which_it_listens() {
     flock.until("both are up", 5, |f| f.is_up("web", 1) && f.is_up("log", 1));
     let [first, second] = ["10.0.0.1", "fd00::1"].map(|text| text.parse::<IpAddr>().expect("an address"));
     flock.kill_agent(0);
-    flock.hosts[0].header.supply.presence.second_address = Tail(Some(second));
+    flock.hosts[0].header.second_address = Some(second);
     flock.boot(0);
     for (deaf, expected) in [(vec![second], vec![first]), (vec![], vec![first, second]), (vec![first], vec![second])] {
         flock.hosts[0].deaf = deaf.into_iter().collect();
@@ -161,7 +161,7 @@ fn the_second_address_is_not_answered_before_a_process_was_seen_to_accept_there(
     let mut flock = Flock::new(1);
     let [first, second] = ["10.0.0.1", "fd00::1"].map(|text| text.parse::<IpAddr>().expect("an address"));
     flock.kill_agent(0);
-    flock.hosts[0].header.supply.presence.second_address = Tail(Some(second));
+    flock.hosts[0].header.second_address = Some(second);
     flock.hosts[0].deaf.insert(second);
     flock.boot(0);
     flock.run(Duration::from_secs(1));
@@ -193,7 +193,7 @@ fn a_container_with_its_host_s_network_has_the_addresses_at_which_it_listens() {
     let [first, second] = ["10.0.0.1", "fd00::1"].map(|text| text.parse::<IpAddr>().expect("an address"));
     flock.kill_agent(0);
     flock.hosts[0].header.drivers.push(DriverKind::Docker);
-    flock.hosts[0].header.supply.presence.second_address = Tail(Some(second));
+    flock.hosts[0].header.second_address = Some(second);
     flock.hosts[0].deaf.insert(second);
     flock.boot(0);
     flock.run(Duration::from_secs(1));

@@ -18,7 +18,7 @@ fn a_taint_ends_what_does_not_tolerate_it() {
     let mut flock = Flock::new(2);
     order(&mut flock, 1, OrderEdit::Cordon);
     let mut tolerant = service(1);
-    tolerant.spec.placing.tolerance.taints.extend(Toleration::read("hot"));
+    tolerant.spec.placing.tolerations.extend(Toleration::read("hot"));
     flock.deploy(0, &[("web", service(1)), ("probe", tolerant)]);
     flock.until("both are on one host", 10, |f| f.is_up("web", 1) && f.is_up("probe", 1));
     order(&mut flock, 1, OrderEdit::Uncordon);

@@ -329,7 +329,7 @@ fn a_rule_about_others_moves_what_runs_already() {
 /// A service whose port comes from these numbers.
 fn ranged(replicas: u32, first: u16, last: u16) -> Service {
     let mut ranged = service(replicas);
-    ranged.spec.placing.tolerance.demand.ranges = vec![PortRange { port: 0, first, last }];
+    ranged.spec.port_ranges = vec![PortRange { port: 0, first, last }];
     ranged
 }
 

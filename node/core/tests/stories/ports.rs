@@ -30,7 +30,7 @@ fn web() -> Service {
 
 fn web_at(address: IpAddr) -> Service {
     let mut web = web();
-    web.spec.later.0.host_ips.0.by_port.insert("http".into(), vec![address]);
+    web.spec.host_ips.by_port.insert("http".into(), vec![address]);
     web.spec.constraints.extend((address != ALL).then(|| Constraint::on_address(address)));
     web
 }

@@ -1,7 +1,7 @@
 //! When a replica without a health check is ready.
 
 use dunlin_core::query;
-use dunlin_gossip::model::{Behind, Dependency, Later, Service, ServiceName, Starting, Tail, Until};
+use dunlin_gossip::model::{Dependency, Service, ServiceName, Until};
 
 use super::*;
 
@@ -79,8 +79,7 @@ fn dependent_starts_once_the_name_of_a_started_service_resolves() {
     let mut flock = Flock::new(1);
     let db = Dependency { service: ServiceName::new("db").expect("a name"), until: Until::Started, revision: None };
     let mut web = service(1);
-    let starting = Tail(Starting { after: [db].into(), ..Starting::default() });
-    web.spec.later = Behind(Later { starting, ..Later::default() });
+    web.spec.depends_on = vec![db];
     flock.deploy(0, &[("db", service(1)), ("web", web)]);
     flock.until("web runs", 5, |f| f.placed("web").len() == 1);
     assert!(flock.is_up("db", 1));

@@ -7,8 +7,8 @@ use dunlin_core::contract::{Ack, Exit, ProblemKind, Reply, Request, RolloutOrder
 use dunlin_core::jobs::cron::parse;
 use dunlin_core::query::{self, RolloutRow, ask};
 use dunlin_gossip::model::{
-    Behind, Canary, Cron, Dependency, FailureAction, Job, Later, Mode, Promotion, RestartCondition, RevisionId,
-    RolloutPolicy, Service, Starting, Tail, Until, UpdatePolicy,
+    Canary, Cron, Dependency, FailureAction, Job, Mode, Promotion, RestartCondition, RevisionId, RolloutPolicy,
+    Service, Until, UpdatePolicy,
 };
 
 use super::flock::{Flock, key, service, stack};
@@ -61,7 +61,7 @@ fn row(flock: &Flock, n: usize) -> RolloutRow {
 /// When `web` was last started anew, as a node holds it.
 fn anew(flock: &Flock, n: usize) -> u64 {
     let view = flock.hosts[n].node.as_ref().expect("it is up").view();
-    view.services()[&key("web")].service.spec.starting().anew
+    view.services()[&key("web")].service.spec.restarted_ms
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn who_is_to_begin_anew_with_another_does_so() {
     let after = |name: &str, revision| {
         let after = vec![Dependency { service: key(name).service, until: Until::Started, revision }];
         let mut service = service(1);
-        service.spec.later = Behind(Later { starting: Tail(Starting { after, anew: 0 }), ..Later::default() });
+        service.spec.depends_on = after;
         service
     };
     let bound = Some(RevisionId(1));

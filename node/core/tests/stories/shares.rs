@@ -39,7 +39,7 @@ fn an_agent_that_starts_anew_goes_on_where_its_share_was_and_no_further() {
     assert_eq!([0, 1, 2].map(|host| on(&flock, host)), [4, 4, 4], "{}", flock.describe());
     let told = |f: &Flock| {
         let known = f.hosts[0].node.as_ref().expect("it runs").view().nodes().get(&f.hosts[2].id).cloned();
-        known.and_then(|known| known.header.clone()).expect("its header").supply.presence.came
+        known.and_then(|known| known.header.clone()).expect("its header").rebalancing_since
     };
     assert_eq!(told(&flock), None, "it has its share");
     // Who has its share, and whose agent starts anew, is not one that came.

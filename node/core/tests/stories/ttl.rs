@@ -1,7 +1,7 @@
 //! What stops runs on for those who still have its address, as long as its service's names say that it may be kept.
 
 use dunlin_core::contract::{Ack, OrderEdit, ProblemKind, Request};
-use dunlin_gossip::model::{Behind, Constraint, ConstraintOp, Later, Mode, Naming, Prefer, Service};
+use dunlin_gossip::model::{Constraint, ConstraintOp, Mode, Naming, Prefer, Service};
 use dunlin_gossip::time::Duration;
 
 use crate::flock::{self, Flock, key, service};
@@ -10,7 +10,7 @@ use crate::{order, refused, written};
 /// A service whose answers clients may keep for so many seconds.
 fn kept(replicas: u32, ttl: u32) -> Service {
     let mut service = service(replicas);
-    service.spec.later = Behind(Later { naming: Naming { ttl }, ..Later::default() });
+    service.spec.naming = Naming { ttl };
     service
 }
 

@@ -8,7 +8,7 @@ use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
     DeviceGroup, DeviceRequest, DriverKind, MAX_DEVICES, NodeHeader, NodeName, Placing, Platform, Resources,
-    ServiceSpec, Strategy, Supply, Tail, WHOLE, Workload,
+    ServiceSpec, Strategy, Supply, WHOLE, Workload,
 };
 
 use super::csv::{Row, Table};
@@ -77,8 +77,6 @@ fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, 
         weight: rank::weight(&allocatable),
         units: device::whole(&supply),
         header: NodeHeader {
-            name: NodeName::new(&format!("n{at}")).map_err(|e| row.wrong("sn", &e.to_string()))?,
-            addresses: Vec::new(),
             service_address: IpAddr::V4(Ipv4Addr::LOCALHOST),
             labels: Default::default(),
             allocatable,
@@ -86,9 +84,8 @@ fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, 
             platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
             version: String::new(),
             certificate: Default::default(),
-            adopted: Vec::new(),
-            supply: Tail(supply),
-            later: Default::default(),
+            supply: supply,
+            ..NodeHeader::named(NodeName::new(&format!("n{at}")).map_err(|e| row.wrong("sn", &e.to_string()))?)
         },
     })
 }
@@ -171,7 +168,7 @@ fn request(row: &Row<'_>) -> Result<Option<DeviceRequest>, String> {
 }
 
 fn spec(reservation: Resources, request: Option<DeviceRequest>, strategy: Strategy) -> ServiceSpec {
-    let placing = Tail(Placing { devices: Vec::from_iter(request), strategy, ..Placing::default() });
+    let placing = Placing { devices: Vec::from_iter(request), strategy, ..Placing::default() };
     ServiceSpec { reservation, placing, ..ServiceSpec::bare(Workload::program("task")) }
 }
 

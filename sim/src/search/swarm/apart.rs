@@ -84,7 +84,7 @@ pub(super) fn rules(scenario: &mut Scenario, mut rng: Rng) {
         4 => spec.placing.strategy = Strategy::Spread,
         5 => spec.placing.strategy = Strategy::Binpack,
         6 => spec.ports.iter_mut().for_each(|port| port.published = Some(9_000)),
-        7 => spec.placing.tolerance.demand.ranges = vec![PortRange { port: 0, first: 9_000, last: 9_001 }],
+        7 => spec.port_ranges = vec![PortRange { port: 0, first: 9_000, last: 9_001 }],
         8 => {
             devices = vec![DeviceGroup { kind: "gpu".to_owned(), model: String::new(), count: 2 }];
             let request = DeviceRequest { kind: "gpu".to_owned(), models: Vec::new(), count: 1, milli: WHOLE };
@@ -92,7 +92,7 @@ pub(super) fn rules(scenario: &mut Scenario, mut rng: Rng) {
         }
         9 => spec.prefer = Prefer::Old,
         10 => spec.prefer = Prefer::New,
-        11 => spec.placing.tolerance.demand.standing.preemptible = Preemptible::Never,
+        11 => spec.placing.preemptible = Preemptible::Never,
         12 => {
             (line.rollout.update.on_failure, line.rollout.update.max_failure_ppm) = (FailureAction::Continue, 250_000)
         }

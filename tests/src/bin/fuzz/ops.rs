@@ -53,18 +53,14 @@ fn register(rng: &mut Rng) -> RecordId {
 fn header(adopted: &[u64], grown: bool) -> Vec<u8> {
     let name = NodeName::new("n").map(|name| {
         let header = NodeHeader {
-            name,
-            addresses: Vec::new(),
             service_address: std::net::IpAddr::from([127, 0, 0, 1]),
             labels: Default::default(),
             allocatable: Resources::default(),
-            drivers: Vec::new(),
             platform: Platform { os: "linux".into(), arch: "amd64".into() },
             version: "1".into(),
             certificate: Default::default(),
             adopted: adopted.iter().map(|id| AllocId(*id)).collect(),
-            supply: Default::default(),
-            later: Default::default(),
+            ..NodeHeader::named(name)
         };
         codec::encode(&header)
     });

@@ -14,7 +14,7 @@ use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
 use dunlin_gossip::model::{
     Allocation, Asker, NodeHeader, NodeName, Refusal, Removal, RosterEntry, Service, ServiceKey, ServiceName,
-    StackManifest, StackName, Tail, Token,
+    StackManifest, StackName, Token,
 };
 use dunlin_gossip::rng::{Rng, Seed};
 use dunlin_gossip::state::Away;
@@ -235,7 +235,7 @@ fn populate(flock: &mut Flock, rng: &mut Rng) {
         let manifest = StackManifest {
             deployed: Hlc(7),
             services: [(key.service.clone(), Hlc(7))].into(),
-            attached: Tail::default(),
+            rollouts: BTreeMap::new(),
         };
         let batch = vec![
             (RecordId::stack(&key.stack), Some(codec::encode(&manifest))),

@@ -2,7 +2,7 @@
 
 use super::removal::revoke;
 use super::*;
-use crate::model::{CertificateInfo, NodeHeader, Platform, Resources, Tail};
+use crate::model::{CertificateInfo, NodeHeader, Platform, Resources};
 use crate::wire::Stamp;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -186,18 +186,13 @@ fn the_only_one_left_takes_a_forgotten_node_back() {
 /// A node's header, as the layer above writes it.
 fn header(name: &str) -> NodeHeader {
     NodeHeader {
-        name: NodeName::new(name).expect("a fine name"),
-        addresses: Vec::new(),
         service_address: core::net::Ipv4Addr::LOCALHOST.into(),
         labels: Default::default(),
         allocatable: Resources::default(),
-        drivers: Vec::new(),
         platform: Platform { os: String::new(), arch: String::new() },
         version: String::new(),
         certificate: CertificateInfo::default(),
-        adopted: Vec::new(),
-        supply: Tail::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new(name).expect("a fine name"))
     }
 }
 

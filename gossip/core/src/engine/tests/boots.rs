@@ -189,18 +189,13 @@ fn what_a_boot_says_first_outlasts_what_it_makes_void() {
     // One sorts after the header, one is written before the first batch is on disk.
     let (late, later) = (id(Kind(98)), id(Kind(99)));
     let header = codec::encode(&NodeHeader {
-        name: NodeName::new("n2").expect("a fine name"),
-        addresses: Vec::new(),
         service_address: core::net::IpAddr::V4(core::net::Ipv4Addr::LOCALHOST),
         labels: Default::default(),
         allocatable: Resources::default(),
-        drivers: Vec::new(),
         platform: Platform { os: String::new(), arch: String::new() },
         version: String::new(),
         certificate: Default::default(),
-        adopted: Vec::new(),
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new("n2").expect("a fine name"))
     });
     let say = |world: &mut World, value: &[u8]| {
         world.act(2, |gossip, now, wall, out| {

@@ -101,7 +101,7 @@ impl Draft {
         // Who went first and is left out has come long ago.
         let named: BTreeSet<ServiceName> = services.iter().map(|(name, _)| name.clone()).collect();
         for (_, service) in &mut services {
-            service.service.spec.later.0.starting.0.after.retain(|first| named.contains(&first.service));
+            service.service.spec.depends_on.retain(|first| named.contains(&first.service));
         }
         let times = measured(&trips, &up, &zones);
         Ok(Self { nodes: up, services, zones, times, left_out })
@@ -245,7 +245,7 @@ fn renamed(mut service: FlockService, is_one: bool) -> Result<(ServiceName, Floc
         affinity.service = name(affinity.stack.as_ref().unwrap_or(&service.stack), &affinity.service)?;
         affinity.stack = None;
     }
-    for first in &mut service.service.spec.later.0.starting.0.after {
+    for first in &mut service.service.spec.depends_on {
         first.service = name(&service.stack, &first.service)?;
     }
     Ok((name(&service.stack, &service.name)?, service))
@@ -405,7 +405,7 @@ mod tests {
         let named = |text: &str| ServiceName::new(text).expect("a name");
         let first = |name: &str| Dependency { service: named(name), until: Until::Started, revision: None };
         let mut web = service("shop", "init: true");
-        web.service.spec.later.0.starting.0.after = vec![first("db"), first("migrate")];
+        web.service.spec.depends_on = vec![first("db"), first("migrate")];
         let db = FlockService { name: named("db"), ..service("shop", "init: true") };
         let migrate = FlockService { over: true, name: named("migrate"), ..service("shop", "init: true") };
         let services = vec![web, db, migrate, service("blog", "init: true")];

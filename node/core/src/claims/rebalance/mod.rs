@@ -22,7 +22,7 @@ use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Generation, NodeId};
-use dunlin_gossip::model::{AllocId, Epoch, Mode, Relieved, ServiceKey, Tail};
+use dunlin_gossip::model::{AllocId, Epoch, Mode, Relieved, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
@@ -111,7 +111,7 @@ impl Share {
         let this = gossip.generation();
         let header = gossip.state().value(&RecordId::header(me));
         let last = header.and_then(Record::author).map(|author| author.generation);
-        let begun = header.and_then(Record::header).and_then(|header| header.supply.presence.came);
+        let begun = header.and_then(Record::header).and_then(|header| header.rebalancing_since);
         Self::booted(budget, now, this, last.filter(|last| *last < this), begun)
     }
 
@@ -186,8 +186,8 @@ impl Node {
 
     /// Says in this node's header that it takes its share, or no longer.
     fn tell_share(&mut self, came: Option<Epoch>) {
-        if self.config.header.supply.presence.came != came {
-            self.config.header.supply.presence.came = came;
+        if self.config.header.rebalancing_since != came {
+            self.config.header.rebalancing_since = came;
             self.restate_header();
         }
     }
@@ -200,7 +200,9 @@ impl Node {
 
     /// What the boot before had begun to take it goes on to bring up.
     pub(crate) fn resume_relief(&self, own: &mut Own, now: Instant) {
-        if let Some(relieved) = own.record.relieved().filter(|_| !own.record.ready_once && self.config.rebalance > 0) {
+        if let Some(relieved) =
+            own.record.relieves.as_deref().filter(|_| !own.record.ready_once && self.config.rebalance > 0)
+        {
             let Relieved { node, alloc, .. } = *relieved;
             own.relieves = Some(Relieves { node, alloc, until: now + PATIENCE });
         }
@@ -378,7 +380,7 @@ impl Node {
         let text = format!("from {name}, for this node's share: it is {full} % full, others {mean} %");
         let relieved = Relieved { node: relief.from, alloc: relief.alloc, full, mean };
         if let Some(own) = self.owned.map.get_mut(&id) {
-            own.record.held.get_or_insert_default().relieves = Tail(Some(Box::new(relieved)));
+            own.record.relieves = Some(Box::new(relieved));
             own.relieves = Some(Relieves { node: relief.from, alloc: relief.alloc, until: now + PATIENCE });
             own.record.detail.clone_from(&text);
             own.record.ready_once |= planted(Bug::RelievedAtOnce);

@@ -200,7 +200,7 @@ fn may_ever(spec: &ServiceSpec, mode: Mode) -> bool {
     matches!(mode, Mode::Replicated(_))
         && spec.prefer == Prefer::Ready
         && spec.placing.strategy != Strategy::Binpack
-        && !spec.demand().standing.besides.stays
+        && !spec.placing.stays
         && !is_bound
 }
 

@@ -37,7 +37,7 @@ impl Spot {
 
     /// The candidate as it is compared with others, of whose devices so much is left now.
     pub(super) fn place<'p>(&self, candidate: &'p Candidate<'_>, units: impl FnOnce() -> &'p Units) -> Place<'p> {
-        let devices = self.has_devices.then(|| (&*candidate.header.supply, Cow::Borrowed(units())));
+        let devices = self.has_devices.then(|| (&candidate.header.supply, Cow::Borrowed(units())));
         let mut place = Place { left: self.left, all: self.all, devices };
         if self.is_clearing {
             let (room, soon) = candidate.soon;

@@ -16,7 +16,7 @@ impl World {
         };
         let lesser = self.claims.iter().filter(|claim| claim.node == node).filter_map(|Claim { id, alloc, .. }| {
             let service = &self.services[&alloc.replica.service].service;
-            let (priority, bound) = (service.spec.priority, service.spec.demand().standing.preemptible);
+            let (priority, bound) = (service.spec.priority, service.spec.placing.preemptible);
             let gives_way = priority < spec.priority && bound.by(spec.priority) && service.mode.has(alloc.replica.slot);
             let is_able = gives_way && !is_sought(&alloc.replica.service);
             is_able.then(|| (priority, rank::weight(&alloc.reservation), alloc.replica.clone(), *id))

@@ -63,8 +63,7 @@ fn drawn_node(n: u8, rng: &mut Rng) -> NodeHeader {
     }
     let model = ["T4", "A10"][rng.below(2) as usize].into();
     let devices = vec![DeviceGroup { kind: "gpu".into(), model, count: rng.below(4) as u32 }];
-    header.supply.0 =
-        Supply { further: Further { pids: 100 + rng.below(200), disk_bytes: 1 << 30 }, devices, ..Supply::default() };
+    header.supply = Supply { further: Further { pids: 100 + rng.below(200), disk_bytes: 1 << 30 }, devices };
     header
 }
 
@@ -93,18 +92,18 @@ fn drawn_needs(rng: &mut Rng) -> ServiceSpec {
         op,
         value: value.into(),
     }));
-    let (few, placing) = (rng.below(2) as u32, &mut spec.placing.0);
+    let (few, placing) = (rng.below(2) as u32, &mut spec.placing);
     match rng.below(6) {
         0 => spec.ports.push(port_of(80)),
         1 => {
             let port = |_| PortSpec { published: None, ..port_of(80) };
             spec.ports.extend((0..=few).map(port));
             let last = 81 + rng.below(2) as u16;
-            placing.tolerance.demand.ranges.extend((0..=few).map(|port| PortRange { port, first: 80, last }));
+            spec.port_ranges.extend((0..=few).map(|port| PortRange { port, first: 80, last }));
         }
         _ => {}
     }
-    placing.tolerance.taints.extend((rng.below(4) == 0).then(|| Toleration::read("old")).flatten());
+    placing.tolerations.extend((rng.below(4) == 0).then(|| Toleration::read("old")).flatten());
     placing.strategy = [Strategy::Apart, Strategy::Spread, Strategy::Binpack][rng.below(3) as usize];
     placing.further.pids = rng.below(40);
     if rng.below(2) == 0 {
@@ -113,7 +112,7 @@ fn drawn_needs(rng: &mut Rng) -> ServiceSpec {
         let models = if rng.below(4) == 0 { vec!["T4".into()] } else { vec![] };
         placing.devices.push(DeviceRequest { kind: "gpu".into(), models, count, milli });
     }
-    placing.tolerance.demand.standing.preemptible = match rng.below(8) {
+    placing.preemptible = match rng.below(8) {
         0 => Preemptible::Never,
         1 => Preemptible::From(2),
         _ => Preemptible::ByHigher,
@@ -124,7 +123,7 @@ fn drawn_needs(rng: &mut Rng) -> ServiceSpec {
 
 /// What it says of others besides.
 fn drawn_company(mut spec: ServiceSpec, rng: &mut Rng) -> ServiceSpec {
-    let placing = &mut spec.placing.0;
+    let placing = &mut spec.placing;
     placing.skews.extend((rng.below(4) == 0).then(|| Skew { label: "zone".into(), most: 1 + rng.below(2) as u32 }));
     let labels = [1, 2].get(rng.below(8) as usize).copied().unwrap_or(0);
     placing.spread.extend(["zone", "kernel"].into_iter().take(labels).map(Into::into));

@@ -181,7 +181,7 @@ fn has_begun(view: &View, replica: &ReplicaKey, node: NodeId, force: &InForce) -
 
 /// From whom a node took this for its share, if it did.
 fn taken(view: &View, node: NodeId, id: AllocId) -> Option<Taken> {
-    let relieved = view.allocation(node, id)?.relieved()?;
+    let relieved = view.allocation(node, id)?.relieves.as_deref()?;
     let (by, from) = (node_name(view, node), node_name(view, relieved.node));
     Some(Taken { by, from, full_pct: relieved.full, mean_pct: relieved.mean })
 }

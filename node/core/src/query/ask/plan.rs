@@ -174,7 +174,7 @@ fn sort_out<'a>(
 /// A service as its deploy would write it: a job that is changed begins anew, and one that failed is tried again. What was
 /// started anew is not so once more.
 fn as_begun(view: &View, key: &ServiceKey, mut service: Service) -> Service {
-    service.spec.later.0.starting.anew = view.anew(key);
+    service.spec.restarted_ms = view.anew(key);
     let revision = RevisionId(hash64(&codec::encode(&service.spec)));
     let held = view.asked(key).filter(|(asked, _)| *asked == revision).and_then(|(_, held)| held.mode.job().copied());
     let has_failed = view.tally(key).failed > 0;

@@ -106,7 +106,6 @@ pub(crate) struct Flock {
 
 pub(crate) fn header(n: usize) -> NodeHeader {
     NodeHeader {
-        name: NodeName::new(&format!("n{n}")).expect("a name"),
         addresses: vec![format!("10.0.0.{}:7400", n + 1).parse().expect("an address")],
         service_address: IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(n + 1).expect("few nodes"))),
         labels: BTreeMap::from([("zone".to_string(), format!("z{n}"))]).into(),
@@ -115,9 +114,7 @@ pub(crate) fn header(n: usize) -> NodeHeader {
         platform: Platform { os: "linux".to_string(), arch: "amd64".to_string() },
         version: "test".to_string(),
         certificate: Default::default(),
-        adopted: Vec::new(),
-        supply: Default::default(),
-        later: Default::default(),
+        ..NodeHeader::named(NodeName::new(&format!("n{n}")).expect("a name"))
     }
 }
 

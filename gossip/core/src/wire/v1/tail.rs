@@ -1,14 +1,6 @@
-//! Fields that came later: at the end of a record's payload, and only where they say something.
+//! Tails: the optional groups of fields that format version 1 appended to a payload. No new ones are added.
 //!
-//! A payload without them has the bytes that it always had, so revisions keep their hashes, and claims, of which there are
-//! many, stay small. A tail must stand last in a payload, where the end of the bytes tells that there is none; a type has
-//! one tail, which has its own when fields come later still. What else follows a payload is a later version's, and is left.
-//!
-//! Tokens and removals have [`codec::tail`](crate::wire::codec::tail) instead, and keep it: its bytes are others, and what follows
-//! the fields of before and cannot be read is an error there, since a limit must never be taken for none.
-//!
-//! A tail in which only its own tail says something is an empty one to who does not know that, and then nothing of the payload
-//! can be read. So where versions that are in use know a tail, what comes later stands [`Behind`] it.
+//! A tail is omitted while it has its default value. A reader consumes one byte to find out whether it is present.
 
 use core::fmt;
 use core::marker::PhantomData;
@@ -17,11 +9,13 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What is left out while it is its type's default.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Tail<T>(pub T);
+use crate::wire::codec;
 
-/// Stands before a tail that is there.
+/// A group behind the byte 2. Its last field may be another tail.
+#[derive(PartialEq, Default)]
+pub(super) struct Tail<T>(pub(super) T);
+
+/// Precedes a tail.
 const PRESENT: u8 = 2;
 
 impl<T: Serialize + Default + PartialEq> Serialize for Tail<T> {
@@ -72,14 +66,11 @@ impl<'de, T: Deserialize<'de> + Default + PartialEq> Visitor<'de> for End<T> {
     }
 }
 
-/// What is left out while it is its type's default, and stands behind a field with tails, however many of these are there.
-///
-/// Who knows the tails alone reads them as ever, and leaves this. Its type may have a tail for what comes later still: here a
-/// default is read as one, though it is never written alone.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Behind<T>(pub T);
+/// A group behind the bytes 3 and 4. It follows a chain of [`Tail`]s, however many of those are present.
+#[derive(PartialEq, Default)]
+pub(super) struct Behind<T>(pub(super) T);
 
-/// Stand before it. The first tail that is not there takes a byte to see that; where all are there, nobody does.
+/// Precede a [`Behind`]. An absent [`Tail`] before it consumes the first of the two.
 const BEHIND: [u8; 2] = [3, 4];
 
 impl<T: Serialize + Default + PartialEq> Serialize for Behind<T> {
@@ -129,16 +120,26 @@ impl<'de, T: Deserialize<'de> + Default> Visitor<'de> for BehindTails<T> {
     }
 }
 
-impl<T> core::ops::Deref for Tail<T> {
-    type Target = T;
+/// An `Option` that is omitted while it is `None`: see [`codec::tail`].
+pub(super) struct Optional<T>(pub(super) Option<T>);
 
-    fn deref(&self) -> &T {
-        &self.0
+impl<T> Default for Optional<T> {
+    fn default() -> Self {
+        Self(None)
     }
 }
 
-impl<T> core::ops::DerefMut for Tail<T> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.0
+impl<T: Serialize> Serialize for Optional<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0.is_none() && !serializer.is_human_readable() {
+            return serializer.serialize_tuple(0)?.end();
+        }
+        self.0.serialize(serializer)
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Optional<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        codec::tail(deserializer).map(Self)
     }
 }

@@ -1,0 +1,78 @@
+//! The table of all kinds of records, by number.
+//!
+//! A new kind takes the next free number of its class. Leave the gaps unused: earlier builds may have written them.
+
+use serde::{Deserialize, Serialize};
+
+/// What a record is about. A number, so that unknown kinds can be carried.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct Kind(pub u16);
+
+impl Kind {
+    // 1 to 31: many writers (desired state). Free: 22 to 31.
+
+    /// A stack's manifest ([`StackManifest`](crate::model::StackManifest)), key `RecordId::stack`.
+    pub const STACK: Self = Self(1);
+    /// A service ([`Service`](crate::model::Service)), key `RecordId::service`.
+    pub const SERVICE: Self = Self(2);
+    /// A join token ([`Token`](crate::model::Token)).
+    pub const TOKEN: Self = Self(3);
+    /// A deploy whose first wave is on ([`Wave`](crate::model::Wave)), key `RecordId::wave`.
+    pub const WAVE: Self = Self(4);
+    /// A service of such a deploy, as [`Kind::SERVICE`] has it, key `RecordId::staged`.
+    pub const STAGED: Self = Self(5);
+    /// Orders of a node ([`NodeOrders`](crate::model::NodeOrders)), key `RecordId::node_orders`.
+    pub const NODE_ORDERS: Self = Self(6);
+    /// A service's rollout ([`Rollout`](crate::model::Rollout)), key `RecordId::rollout`.
+    pub const ROLLOUT: Self = Self(8);
+    /// A revision that may be gone back to: a service's value as its author wrote it, key `RecordId::revision`.
+    pub const REVISION: Self = Self(9);
+    /// A replica failed at a new revision ([`Failure`](crate::model::Failure)), key `RecordId::failure`.
+    pub const FAILURE: Self = Self(10);
+    /// The voters ([`VoterList`](crate::model::VoterList)), one register for the cluster. Of several values that with the highest
+    /// version is in force.
+    pub const VOTERS: Self = Self(14);
+    /// A slot of a job is finished ([`Finish`](crate::model::Finish)), key `RecordId::finish`.
+    pub const FINISH: Self = Self(16);
+    /// A volume's home ([`Home`](crate::model::Home)), key `RecordId::volume`.
+    pub const VOLUME: Self = Self(17);
+    /// Where a stack was deployed from ([`Origin`](crate::model::Origin)), key `RecordId::origin`.
+    pub const ORIGIN: Self = Self(21);
+
+    // 32 to 63: one writer (what a node says of itself). Free: 43 to 63.
+
+    /// A node's header ([`NodeHeader`](crate::model::NodeHeader)).
+    pub const HEADER: Self = Self(32);
+    /// An allocation ([`Allocation`](crate::model::Allocation)).
+    pub const ALLOCATION: Self = Self(33);
+    /// A refusal ([`Refusal`](crate::model::Refusal)).
+    pub const REFUSAL: Self = Self(34);
+    /// A node's digests of its unsettled hours.
+    pub const HOURS: Self = Self(35);
+    /// Whom a node has been missing for too long ([`Away`](crate::state::Away)).
+    pub const AWAY: Self = Self(36);
+    /// Which version of the wire a node speaks, if it is not the first ([`Declared`](super::Declared)).
+    pub const DECLARED: Self = Self(37);
+    /// What a node of the first wave says of it ([`Verdict`](crate::model::Verdict)), key `RecordId::verdict`.
+    pub const VERDICT: Self = Self(38);
+    /// That a node has yet to copy everything: on its own disk alone ([`owed_copy`](crate::engine::owed_copy)).
+    ///
+    /// It shares its number with [`Self::VERDICT`]. The registers differ: this key is a node's id, a verdict's key is longer.
+    /// A node takes this record out at boot, so it never reaches the state or a peer.
+    pub const OWED_COPY: Self = Self(38);
+    /// For how long a node has been missing each of the others ([`Away`](crate::state::Away)): on its own disk alone.
+    pub const MISSED: Self = Self(39);
+    /// What a node has accepted as the next list of voters ([`Accepted`](crate::model::Accepted)), while it is not known as chosen.
+    pub const ACCEPTED: Self = Self(41);
+    /// Which ballots about the list of voters a node may have answered ([`Promised`](crate::model::Promised)).
+    pub const PROMISED: Self = Self(42);
+
+    // 64 and above: grow-only facts. Free: 67 to 0x7eff; `rehearsal` uses 0x7f00 and 0x7f01.
+
+    /// An admission ([`RosterEntry`](crate::model::RosterEntry)); its tombstone says that the node was forgotten.
+    pub const ROSTER: Self = Self(64);
+    /// A removal ([`Removal`](crate::model::Removal)).
+    pub const REMOVAL: Self = Self(65);
+    /// The newest settled hour.
+    pub const SETTLED: Self = Self(66);
+}

@@ -1,0 +1,19 @@
+//! Format version 1: the bytes of the records whose layout is not simply their fields in order.
+//!
+//! The [`model`](crate::model) has flat structs. This module implements `Serialize` and `Deserialize` for them, and no other
+//! code knows where a field lies. A payload has three parts:
+//!
+//! 1. The fields that every payload has, in a fixed order.
+//! 2. [`tail`]s: nested groups of fields, each omitted while it has its default. They are frozen.
+//! 3. The [`extension`] section: tagged fields. **New fields go here**, see `docs/src/design/versions.md`.
+//!
+//! The JSON of a specification has the nesting of its tails, because the API was released with that shape.
+
+mod allocation;
+mod extension;
+mod node;
+mod record;
+mod service;
+mod stack;
+mod tail;
+mod workload;

@@ -1,0 +1,155 @@
+//! The layout of a service's specification. The field names below are those of its JSON.
+
+use alloc::borrow::Cow;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use super::record::record;
+use super::tail::{Behind, Tail};
+use crate::model::{
+    Affinity, Dependency, DeviceRequest, Further, HostIps, Naming, Placing, PortRange, Preemptible, ServiceSpec, Skew,
+    Strategy, Toleration,
+};
+
+record!(ServiceSpec {
+    fields { workload, environment, ports, health, restart, stop, reservation, limits, constraints, priority, prefer }
+    tails(spec) {
+        placing: Tail<PlacingTail<'_>> = Tail(PlacingTail::of(spec)),
+        later: Behind<Later<'_>> = Behind(Later::of(spec)),
+    }
+    from_tails {
+        placing: Placing {
+            further: placing.0.further,
+            devices: placing.0.devices.into_owned(),
+            strategy: placing.0.strategy,
+            spread: placing.0.spread.into_owned(),
+            max_per_node: placing.0.max_per_node,
+            affinities: placing.0.affinities.into_owned(),
+            skews: placing.0.skews.into_owned(),
+            tolerations: placing.0.tolerance.0.taints.into_owned(),
+            preemptible: placing.0.tolerance.0.demand.0.standing.0.preemptible,
+            stays: placing.0.tolerance.0.demand.0.standing.0.besides.0.stays,
+        },
+        pids_limit: placing.0.tolerance.0.demand.0.pids_limit,
+        firm_cpu: placing.0.tolerance.0.demand.0.firm_cpu,
+        firm_memory: placing.0.tolerance.0.demand.0.firm_memory,
+        port_ranges: placing.0.tolerance.0.demand.0.ranges.into_owned(),
+        local_ports: placing.0.tolerance.0.demand.0.local.into_owned(),
+        labels: placing.0.tolerance.0.demand.0.standing.0.besides.0.labels.0.into_owned(),
+        naming: later.0.naming,
+        depends_on: later.0.starting.0.after.into_owned(),
+        restarted_ms: later.0.starting.0.anew,
+        host_ips: later.0.host_ips.0.into_owned(),
+    }
+    extensions {
+        1 => networks,
+    }
+});
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct PlacingTail<'a> {
+    further: Further,
+    devices: Cow<'a, [DeviceRequest]>,
+    strategy: Strategy,
+    spread: Cow<'a, [String]>,
+    max_per_node: Option<u32>,
+    affinities: Cow<'a, [Affinity]>,
+    skews: Cow<'a, [Skew]>,
+    #[serde(default)]
+    tolerance: Tail<Tolerance<'a>>,
+}
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Tolerance<'a> {
+    taints: Cow<'a, [Toleration]>,
+    #[serde(default)]
+    demand: Tail<Demand<'a>>,
+}
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Demand<'a> {
+    pids_limit: u64,
+    firm_cpu: bool,
+    firm_memory: bool,
+    ranges: Cow<'a, [PortRange]>,
+    local: Cow<'a, [u32]>,
+    #[serde(default)]
+    standing: Tail<Standing<'a>>,
+}
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Standing<'a> {
+    preemptible: Preemptible,
+    #[serde(default)]
+    besides: Tail<Besides<'a>>,
+}
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Besides<'a> {
+    stays: bool,
+    #[serde(default)]
+    labels: Tail<Cow<'a, BTreeMap<String, String>>>,
+}
+
+impl<'a> PlacingTail<'a> {
+    fn of(spec: &'a ServiceSpec) -> Self {
+        let Placing {
+            further,
+            devices,
+            strategy,
+            spread,
+            max_per_node,
+            affinities,
+            skews,
+            tolerations,
+            preemptible,
+            stays,
+        } = &spec.placing;
+        let besides = Tail(Besides { stays: *stays, labels: Tail(Cow::Borrowed(&spec.labels)) });
+        let demand = Tail(Demand {
+            pids_limit: spec.pids_limit,
+            firm_cpu: spec.firm_cpu,
+            firm_memory: spec.firm_memory,
+            ranges: Cow::Borrowed(&spec.port_ranges),
+            local: Cow::Borrowed(&spec.local_ports),
+            standing: Tail(Standing { preemptible: *preemptible, besides }),
+        });
+        Self {
+            further: *further,
+            devices: Cow::Borrowed(devices),
+            strategy: *strategy,
+            spread: Cow::Borrowed(spread),
+            max_per_node: *max_per_node,
+            affinities: Cow::Borrowed(affinities),
+            skews: Cow::Borrowed(skews),
+            tolerance: Tail(Tolerance { taints: Cow::Borrowed(tolerations), demand }),
+        }
+    }
+}
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Later<'a> {
+    naming: Naming,
+    #[serde(default)]
+    starting: Tail<Starting<'a>>,
+    #[serde(default)]
+    host_ips: Behind<Cow<'a, HostIps>>,
+}
+
+#[derive(PartialEq, Default, Serialize, Deserialize)]
+struct Starting<'a> {
+    after: Cow<'a, [Dependency]>,
+    anew: u64,
+}
+
+impl<'a> Later<'a> {
+    fn of(spec: &'a ServiceSpec) -> Self {
+        Self {
+            naming: spec.naming,
+            starting: Tail(Starting { after: Cow::Borrowed(&spec.depends_on), anew: spec.restarted_ms }),
+            host_ips: Behind(Cow::Borrowed(&spec.host_ips)),
+        }
+    }
+}

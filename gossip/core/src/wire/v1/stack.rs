@@ -1,0 +1,35 @@
+//! The layouts of a stack's manifest, a rollout's failure and a volume's home.
+
+use alloc::borrow::Cow;
+use alloc::collections::BTreeMap;
+
+use super::record::record;
+use super::tail::{Behind, Tail};
+use crate::hlc::Hlc;
+use crate::model::{Failure, Home, NodeName, ServiceName, StackManifest};
+
+record!(StackManifest {
+    fields { deployed, services }
+    tails(manifest) {
+        rollouts: Tail<Cow<'_, BTreeMap<ServiceName, Hlc>>> = Tail(Cow::Borrowed(&manifest.rollouts)),
+    }
+    from_tails { rollouts: rollouts.0.into_owned() }
+    extensions {}
+});
+
+record!(Failure {
+    fields { attempt, replica, revision, node, reason, at }
+    tails(failure) { among: Tail<u64> = Tail(failure.among) }
+    from_tails { among: among.0 }
+    extensions {}
+});
+
+record!(Home {
+    fields { since, node, stack }
+    tails(home) {
+        vacant: Tail<bool> = Tail(home.vacant),
+        name: Behind<Option<Cow<'_, NodeName>>> = Behind(home.name.as_ref().map(Cow::Borrowed)),
+    }
+    from_tails { vacant: vacant.0, name: name.0.map(Cow::into_owned) }
+    extensions {}
+});
