@@ -59,7 +59,7 @@ impl Cluster {
             if n == 0 {
                 let first = &cluster.nodes[0];
                 wait("the first agent to answer", Duration::from_secs(20), || {
-                    first.client.get::<NodeRow>("status").map(drop).map_err(|_| cluster.last_words(0))
+                    first.client.get::<serde::de::IgnoredAny>("status").map(drop).map_err(|_| cluster.last_words(0))
                 })?;
             }
         }
