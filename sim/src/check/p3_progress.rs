@@ -184,11 +184,7 @@ pub(super) fn room(world: &World, host: &Host) -> Resources {
     let holds_more = world.scenario.services.iter().any(|line| line.behaviour.bad_version > 0);
     let claimed =
         host.node.as_ref().filter(|_| holds_more).map(|node| node_view::stated(node, host.id)).unwrap_or_default();
-    let used = Resources {
-        cpu_milli: used.cpu_milli.max(claimed.cpu_milli),
-        memory_bytes: used.memory_bytes.max(claimed.memory_bytes),
-    };
-    host.capacity.minus(&used)
+    host.capacity.minus(&used.max_each(&claimed))
 }
 
 /// What less important replicas hold on a host: that is room, where nothing else is.

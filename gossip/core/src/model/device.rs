@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::AllocId;
+use super::resources::impl_arithmetic;
 use crate::id::NodeId;
 
 /// Shares of one device: a whole one has so many.
@@ -29,31 +30,7 @@ pub struct Further {
     pub disk_bytes: u64,
 }
 
-impl Further {
-    /// True if `need` fits into `self`.
-    #[must_use]
-    pub const fn holds(&self, need: &Self) -> bool {
-        self.pids >= need.pids && self.disk_bytes >= need.disk_bytes
-    }
-
-    /// Sum; saturates.
-    #[must_use]
-    pub const fn plus(&self, other: &Self) -> Self {
-        Self {
-            pids: self.pids.saturating_add(other.pids),
-            disk_bytes: self.disk_bytes.saturating_add(other.disk_bytes),
-        }
-    }
-
-    /// Difference; stops at zero.
-    #[must_use]
-    pub const fn minus(&self, other: &Self) -> Self {
-        Self {
-            pids: self.pids.saturating_sub(other.pids),
-            disk_bytes: self.disk_bytes.saturating_sub(other.disk_bytes),
-        }
-    }
-}
+impl_arithmetic!(Further { pids, disk_bytes });
 
 /// Devices of a node that are all alike.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -45,15 +45,11 @@ pub(crate) struct Learning {
     spans: VecDeque<Resources>,
 }
 
-fn larger(a: Resources, b: Resources) -> Resources {
-    Resources { cpu_milli: a.cpu_milli.max(b.cpu_milli), memory_bytes: a.memory_bytes.max(b.memory_bytes) }
-}
-
 impl Learning {
     /// Takes a look at its use; true at the end of a span.
     fn saw(&mut self, used: Resources, now: Instant) -> bool {
         let begun = *self.begun.get_or_insert(now);
-        self.peak = larger(self.peak, used);
+        self.peak = self.peak.max_each(&used);
         if now < begun + SPAN {
             return false;
         }
@@ -68,7 +64,7 @@ impl Learning {
     /// What should be reserved, given what is: a quarter more than the peak, less than now only where every span of a long
     /// time would do with three quarters of it.
     fn wish(&self, now: Resources) -> Resources {
-        let peak = self.spans.iter().copied().fold(Resources::default(), larger);
+        let peak = self.spans.iter().fold(Resources::default(), |most, span| most.max_each(span));
         let is_long = self.spans.len() >= SPANS;
         let amount = |peak: u64, now: u64, step: u64| {
             let wanted = peak.saturating_add(peak / 4).div_ceil(step).max(1).saturating_mul(step);
@@ -103,7 +99,7 @@ pub(crate) fn first(view: &View, service: &ServiceKey, spec: &ServiceSpec, left:
         return spec.reservation;
     }
     let claims = view.of_service(service).filter(|(.., alloc)| alloc.holds_room());
-    let known = claims.map(|(.., alloc)| alloc.reservation).reduce(larger).unwrap_or(spec.reservation);
+    let known = claims.map(|(.., alloc)| alloc.reservation).reduce(|a, b| a.max_each(&b)).unwrap_or(spec.reservation);
     granted(spec, spec.reservation, known, left.minus(&spec.reservation))
 }
 

@@ -35,4 +35,10 @@ impl Room {
     pub const fn minus(&self, other: &Self) -> Self {
         Self { base: self.base.minus(&other.base), further: self.further.minus(&other.further) }
     }
+
+    /// The larger amount of each resource.
+    #[must_use]
+    pub fn max_each(&self, other: &Self) -> Self {
+        Self { base: self.base.max_each(&other.base), further: self.further.max_each(&other.further) }
+    }
 }

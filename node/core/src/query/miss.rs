@@ -201,11 +201,7 @@ impl<'a> Tally<'a> {
     pub(super) fn add(&mut self, misfit: Misfit, words: Option<String>, left: Room) {
         let (count, most) = self.counts.entry((misfit, words.unwrap_or_default())).or_default();
         *count += 1;
-        let (base, further) = (&mut most.base, &mut most.further);
-        base.cpu_milli = base.cpu_milli.max(left.base.cpu_milli);
-        base.memory_bytes = base.memory_bytes.max(left.base.memory_bytes);
-        further.pids = further.pids.max(left.further.pids);
-        further.disk_bytes = further.disk_bytes.max(left.further.disk_bytes);
+        *most = most.max_each(&left);
     }
 
     /// True if some node will never take it as things are.

@@ -242,10 +242,7 @@ fn nameless(key: &ServiceKey, service: &Service, warnings: &mut Vec<String>) {
 /// What nodes could run it if they were empty.
 fn placeable(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnings: &mut Vec<String>) {
     let need = &spec.reservation;
-    let largest = nodes.iter().fold(Resources::default(), |most, n| Resources {
-        cpu_milli: most.cpu_milli.max(n.header.allocatable.cpu_milli),
-        memory_bytes: most.memory_bytes.max(n.header.allocatable.memory_bytes),
-    });
+    let largest = nodes.iter().fold(Resources::default(), |most, n| most.max_each(&n.header.allocatable));
     let known = warnings.len();
     if need.cpu_milli > largest.cpu_milli {
         warnings.push(format!(
@@ -331,10 +328,7 @@ fn offered(constraint: &Constraint, nodes: &[Candidate<'_>]) -> String {
 /// Processes, disk and devices that no node has so much of.
 fn further(key: &ServiceKey, spec: &ServiceSpec, nodes: &[Candidate<'_>], warnings: &mut Vec<String>) {
     let need = &spec.placing.further;
-    let most = nodes.iter().map(|n| n.header.supply.further).fold(Further::default(), |most, f| Further {
-        pids: most.pids.max(f.pids),
-        disk_bytes: most.disk_bytes.max(f.disk_bytes),
-    });
+    let most = nodes.iter().fold(Further::default(), |most, n| most.max_each(&n.header.supply.further));
     let amounts = [("processes", need.pids, most.pids), ("bytes of disk", need.disk_bytes, most.disk_bytes)];
     for (what, need, most) in amounts {
         if need > most {
