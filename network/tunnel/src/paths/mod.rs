@@ -1,0 +1,250 @@
+//! Decides which peers the device holds, and at which endpoints. It does no I/O and reads no clock.
+//!
+//! A peer is *remote* if a router lies between it and this host, so that a NAT may too. While any peer is remote, this
+//! host offers a relay, registers at a few others, and sends keepalives. A cluster on one subnet does none of that.
+
+mod path;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Instant, SystemTime};
+
+use ipnet::IpNet;
+
+use self::path::{Path, Role};
+use crate::peer::{Action, PeerState, PeerUpdate, to_canonical};
+use crate::{Peer, PeerStatus, PublicKey, relay_port};
+
+/// Handshakes with new peers that one round starts.
+const MAX_CALLS: usize = 256;
+/// Resets in one round. Each takes the kernel some milliseconds.
+const MAX_RETRIES: usize = 8;
+/// Remote peers that get keepalives, so that they can reach this host through its NAT without a relay.
+const MAX_KEEPALIVES: usize = 32;
+/// Relays at which this host registers, besides those that are in use.
+const MAX_RELAYS: usize = 3;
+
+/// How likely other hosts can reach a peer, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Public,
+    Remote,
+    Local,
+}
+
+#[derive(Debug)]
+pub(crate) struct Paths {
+    own_key: PublicKey,
+    local_subnets: Vec<IpNet>,
+    members: BTreeMap<PublicKey, Path>,
+    /// Registrations at relays, by the relay's own key.
+    registrations: BTreeMap<PublicKey, Path>,
+    /// All members, best relay first. Hosts agree on the order of public ones. Empty if no peer is remote.
+    ranking: Vec<PublicKey>,
+    is_reranked: bool,
+}
+
+impl Paths {
+    pub(crate) fn new(own_key: PublicKey) -> Self {
+        let (members, registrations) = Default::default();
+        Self { own_key, local_subnets: Vec::new(), members, registrations, ranking: Vec::new(), is_reranked: false }
+    }
+
+    pub(crate) fn set_local_subnets(&mut self, subnets: Vec<IpNet>) {
+        if self.local_subnets != subnets {
+            self.local_subnets = subnets;
+            self.rank_members();
+        }
+    }
+
+    pub(crate) fn set_peers(&mut self, now: Instant, peers: &[Peer]) {
+        let mut earlier = std::mem::take(&mut self.members);
+        let mut claimed = BTreeSet::new();
+        for peer in peers {
+            let key = peer.public_key;
+            if key == self.own_key || self.members.contains_key(&key) {
+                continue;
+            }
+            let mut subnets: Vec<_> =
+                peer.subnets.iter().map(IpNet::trunc).filter(|net| claimed.insert(*net)).collect();
+            subnets.sort();
+            let is_usable = |to: &SocketAddr| to.port() != 0 && !to.ip().is_unspecified() && !to.ip().is_multicast();
+            let endpoints = peer.endpoints.iter().copied().map(to_canonical).filter(is_usable).collect();
+            let peer = Peer { endpoints, subnets, ..*peer };
+            let is_remote = self.is_remote(&peer);
+            let path = match earlier.remove(&key) {
+                Some(mut path) => {
+                    path.set_peer(now, peer, is_remote);
+                    path
+                }
+                None => Path::new(peer, Role::Member),
+            };
+            self.members.insert(key, path);
+        }
+        self.rank_members();
+    }
+
+    /// The members between which this host relays. Empty if it offers no relay.
+    pub(crate) fn relay_members(&self) -> &[PublicKey] {
+        &self.ranking
+    }
+
+    /// True if [`reconcile`](Self::reconcile) has something to do even though no packet has passed.
+    pub(crate) fn has_work(&self, now: Instant) -> bool {
+        let is_due = |time: Option<Instant>| time.is_some_and(|time| time <= now);
+        let mut paths = self.members.values().chain(self.registrations.values());
+        self.is_reranked || paths.any(|path| path.wants_call() || is_due(path.deadline) || is_due(path.next_trial))
+    }
+
+    /// Compares what the device holds with what it should hold, and returns the changes.
+    pub(crate) fn reconcile(
+        &mut self,
+        now: Instant,
+        wall: SystemTime,
+        held: &BTreeMap<PublicKey, PeerState>,
+    ) -> Vec<PeerUpdate> {
+        self.is_reranked = false;
+        for (key, path) in &mut self.members {
+            path.observe(now, wall, held.get(key));
+        }
+        self.choose_relays(now);
+        for (key, path) in &mut self.registrations {
+            path.observe(now, wall, held.get(key));
+        }
+        let relays = self.relay_endpoints();
+        for path in self.members.values_mut() {
+            path.set_relayed(now, path.endpoint().is_some_and(|endpoint| relays.contains_key(&endpoint)));
+        }
+        let mut updates = Vec::new();
+        let mut calls = 0;
+        for (key, path) in self.registrations.iter_mut().chain(&mut self.members) {
+            let update = path.configure(now, held.get(key), calls < MAX_CALLS);
+            calls += usize::from(update.as_ref().is_some_and(|update| update.action == Action::Call));
+            updates.extend(update);
+        }
+        updates.extend(self.retry_overdue(now));
+        // Removals come last, so that a subnet which passes to another peer always has one.
+        let unwanted =
+            held.keys().filter(|key| !self.members.contains_key(key) && !self.registrations.contains_key(key));
+        updates.extend(unwanted.map(|key| PeerUpdate {
+            public_key: *key,
+            action: Action::Remove,
+            endpoint: None,
+            subnets: None,
+            has_keepalive: false,
+        }));
+        updates
+    }
+
+    /// Points one relayed peer whose time has come at a direct endpoint.
+    pub(crate) fn start_trial(&mut self, now: Instant) -> Option<PeerUpdate> {
+        self.members.values_mut().find(|path| path.next_trial.is_some_and(|time| time <= now))?.start_trial()
+    }
+
+    /// Points the peer back at its relay, unless it was heard meanwhile: the device then follows that packet's path.
+    pub(crate) fn finish_trial(&self, key: PublicKey, is_heard: bool) -> Option<PeerUpdate> {
+        let path = self.members.get(&key).filter(|_| !is_heard)?;
+        Some(path.update(Action::Configure, path.endpoint()))
+    }
+
+    pub(crate) fn status(&self, held: &BTreeMap<PublicKey, PeerState>) -> Vec<PeerStatus> {
+        let relays = self.relay_endpoints();
+        let missing = PeerState::default();
+        let describe = |(key, path): (&PublicKey, &Path)| {
+            let state = held.get(key).unwrap_or(&missing);
+            path.status(state, state.endpoint.and_then(|endpoint| relays.get(&endpoint).copied()))
+        };
+        self.members.iter().map(describe).collect()
+    }
+
+    fn is_remote(&self, peer: &Peer) -> bool {
+        let is_local = |to: &SocketAddr| self.local_subnets.iter().any(|subnet| subnet.contains(&to.ip()));
+        !peer.endpoints.iter().any(is_local)
+    }
+
+    fn rank_members(&mut self) {
+        let describe = |peer: &Peer| {
+            let is_remote = self.is_remote(peer);
+            let reach = match (peer.endpoints.iter().any(|to| is_public(to.ip())), is_remote) {
+                (true, _) => Reach::Public,
+                (false, true) => Reach::Remote,
+                (false, false) => Reach::Local,
+            };
+            (peer.is_down, reach, peer.public_key, is_remote)
+        };
+        let mut ranked: Vec<_> = self.members.values().map(|path| describe(&path.peer)).collect();
+        ranked.sort();
+        let remote = ranked.iter().filter_map(|(_, _, key, is_remote)| is_remote.then_some(*key));
+        let kept_alive: BTreeSet<PublicKey> = remote.take(MAX_KEEPALIVES).collect();
+        for (key, path) in &mut self.members {
+            path.has_keepalive = kept_alive.contains(key);
+        }
+        self.ranking = ranked.into_iter().map(|(_, _, key, _)| key).filter(|_| !kept_alive.is_empty()).collect();
+        self.is_reranked = true;
+    }
+
+    /// Registers at the best members that answer at an endpoint which they name, and at relays that are in use.
+    fn choose_relays(&mut self, now: Instant) {
+        let relay_at = |to: &SocketAddr| {
+            let mut relay = *to;
+            relay.set_port(relay_port(to.port())?);
+            Some(relay)
+        };
+        let unnamed = |path: &Path| path.last_working.filter(|endpoint| !path.peer.endpoints.contains(endpoint));
+        let in_use: BTreeSet<SocketAddr> = self.members.values().filter_map(unnamed).collect();
+        let mut earlier = std::mem::take(&mut self.registrations);
+        let mut chosen = 0;
+        for host in self.ranking.iter().filter_map(|key| self.members.get(key)) {
+            let named = || host.peer.endpoints.iter();
+            let direct = named().find(|to| chosen < MAX_RELAYS && host.is_working() && host.last_working == Some(**to));
+            chosen += usize::from(direct.is_some());
+            let used = named().filter_map(relay_at).find(|relay| in_use.contains(relay));
+            let Some(endpoint) = used.or_else(|| direct.and_then(relay_at)) else { continue };
+            let role = Role::Registration(host.peer.public_key);
+            let known = earlier.iter().find_map(|(key, path)| (path.role == role).then_some(*key));
+            let public_key = known.unwrap_or_else(|| host.peer.public_key.derive_relay_key().public_key());
+            let peer = Peer { public_key, endpoints: vec![endpoint], subnets: Vec::new(), ..host.peer };
+            let mut path = earlier.remove(&public_key).unwrap_or_else(|| Path::new(peer.clone(), role));
+            path.set_peer(now, peer, true);
+            self.registrations.insert(public_key, path);
+        }
+    }
+
+    /// The endpoints of the relays at which this host registers, each with its host's key.
+    fn relay_endpoints(&self) -> BTreeMap<SocketAddr, PublicKey> {
+        let describe = |path: &Path| match path.role {
+            Role::Registration(host) => Some((*path.peer.endpoints.first()?, host)),
+            Role::Member => None,
+        };
+        self.registrations.values().filter_map(describe).collect()
+    }
+
+    /// Retries the peers that have waited longest beyond their deadline.
+    fn retry_overdue(&mut self, now: Instant) -> Vec<PeerUpdate> {
+        let working = self.registrations.values().filter(|path| path.is_working());
+        let relays: Vec<(Role, SocketAddr)> =
+            working.filter_map(|path| Some((path.role, *path.peer.endpoints.first()?))).collect();
+        let paths = self.registrations.values_mut().chain(self.members.values_mut());
+        let mut overdue: Vec<&mut Path> = paths.filter(|path| path.deadline.is_some_and(|time| time <= now)).collect();
+        overdue.sort_by_key(|path| path.deadline);
+        let retry = |path: &mut Path| {
+            // A relay forwards neither to its own host nor to another relay.
+            let is_usable = |role| path.role == Role::Member && role != Role::Registration(path.peer.public_key);
+            let usable: Vec<_> = relays.iter().filter(|relay| is_usable(relay.0)).map(|relay| relay.1).collect();
+            path.retry(now, &usable)
+        };
+        overdue.into_iter().filter_map(retry).take(MAX_RETRIES).collect()
+    }
+}
+
+fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => {
+            let is_carrier_nat = v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64;
+            !(v4.is_private() || v4.is_loopback() || v4.is_link_local() || is_carrier_nat)
+        }
+        IpAddr::V6(v6) => !(v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local()),
+    }
+}

@@ -1,0 +1,210 @@
+//! The host's devices, addresses and routes, through rtnetlink.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::netlink::{
+    APPEND, Body, CREATE, DUMP, EXCLUSIVE, Netlink, array, family_of, find_attribute, parse_address, parse_text,
+};
+
+/// Sizes of `ifinfomsg`, `ifaddrmsg` and `rtmsg`.
+const LINK_HEADER: usize = 16;
+const ADDRESS_HEADER: usize = 8;
+const ROUTE_HEADER: usize = 12;
+/// `RTA_VIA`: a gateway of the other address family.
+const ROUTE_VIA: u16 = 18;
+
+/// A route of the host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostRoute {
+    /// The subnet that it leads to.
+    pub destination: IpNet,
+    /// The device that it uses, if it names one.
+    pub device: Option<String>,
+}
+
+/// Lists the routes of all tables that overlap `subnet`. It leaves out default routes, and the two halves of one (`/1`)
+/// that VPN clients install.
+///
+/// # Errors
+/// If the kernel does not list its routes.
+pub fn find_overlapping_routes(subnet: IpNet) -> io::Result<Vec<HostRoute>> {
+    let mut routing = Routing::open()?;
+    let links = routing.0.request(libc::RTM_GETLINK, DUMP, &link_header(0, 0))?;
+    let names: BTreeMap<u32, String> =
+        links.iter().filter_map(|body| parse_link(body)).map(|link| (link.index, link.name)).collect();
+    let overlaps = |other: &IpNet| other.prefix_len() > 1 && (subnet.contains(other) || other.contains(&subnet));
+    let routes = routing.list_routes()?.into_iter().filter(|route| overlaps(&route.destination));
+    // The table `local` repeats each address of a device, whose subnet is listed already.
+    let found: BTreeSet<_> = routes
+        .filter(|route| route.table != libc::RT_TABLE_LOCAL)
+        .map(|route| (route.destination, route.link.and_then(|index| names.get(&index).cloned())))
+        .collect();
+    Ok(found.into_iter().map(|(destination, device)| HostRoute { destination, device }).collect())
+}
+
+/// A network device.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    name: String,
+    /// The driver, such as `wireguard` or `tun`.
+    pub(crate) kind: String,
+    pub(crate) is_up: bool,
+    pub(crate) mtu: u32,
+    /// Packets sent and received.
+    pub(crate) packets: u64,
+}
+
+#[derive(Debug)]
+struct Route {
+    destination: IpNet,
+    link: Option<u32>,
+    source: Option<IpAddr>,
+    has_gateway: bool,
+    table: u8,
+    protocol: u8,
+}
+
+/// An rtnetlink socket.
+#[derive(Debug)]
+pub(crate) struct Routing(Netlink);
+
+impl Routing {
+    pub(crate) fn open() -> io::Result<Self> {
+        Netlink::open(libc::NETLINK_ROUTE).map(Self)
+    }
+
+    pub(crate) fn find_link(&mut self, name: &str) -> io::Result<Option<Link>> {
+        match self.0.request(libc::RTM_GETLINK, 0, &link_header(0, 0).with_text(libc::IFLA_IFNAME, name)) {
+            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
+            replies => Ok(replies?.first().and_then(|body| parse_link(body))),
+        }
+    }
+
+    /// Creates a device of the kernel's WireGuard. Fails with `EOPNOTSUPP` if the kernel has none.
+    pub(crate) fn create_wireguard_link(&mut self, name: &str) -> io::Result<()> {
+        let kind = Body::default().with_text(libc::IFLA_INFO_KIND, "wireguard");
+        let body = link_header(0, 0).with_text(libc::IFLA_IFNAME, name).with_nested(libc::IFLA_LINKINFO, &kind);
+        self.0.request(libc::RTM_NEWLINK, CREATE | EXCLUSIVE, &body).map(drop)
+    }
+
+    pub(crate) fn bring_up(&mut self, index: u32, mtu: u16) -> io::Result<()> {
+        let body = link_header(index, libc::IFF_UP as u32).with(libc::IFLA_MTU, &u32::from(mtu).to_ne_bytes());
+        self.0.request(libc::RTM_NEWLINK, 0, &body).map(drop)
+    }
+
+    /// Deletes a device with its addresses and routes.
+    pub(crate) fn delete_link(&mut self, index: u32) -> io::Result<()> {
+        match self.0.request(libc::RTM_DELLINK, 0, &link_header(index, 0)) {
+            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+            deleted => deleted.map(drop),
+        }
+    }
+
+    /// Gives a device exactly these addresses and routes. True if anything had to change.
+    pub(crate) fn configure(&mut self, index: u32, addresses: &[IpAddr], subnets: &[IpNet]) -> io::Result<bool> {
+        let source = |subnet: &IpNet| addresses.iter().copied().find(|own| own.is_ipv4() == subnet.addr().is_ipv4());
+        let wanted_routes: BTreeSet<_> = subnets.iter().map(|subnet| (subnet.trunc(), source(subnet))).collect();
+        let wanted_addresses: BTreeSet<IpNet> = addresses.iter().copied().map(IpNet::from).collect();
+        let held_addresses = self.list_addresses(index)?;
+        let is_ours = |route: &Route| {
+            route.link == Some(index) && route.table == libc::RT_TABLE_MAIN && route.protocol == libc::RTPROT_STATIC
+        };
+        let held_routes: BTreeSet<_> =
+            self.list_routes()?.into_iter().filter(is_ours).map(|route| (route.destination, route.source)).collect();
+        for address in wanted_addresses.difference(&held_addresses) {
+            self.0.request(libc::RTM_NEWADDR, CREATE, &address_body(index, *address))?;
+        }
+        for (subnet, source) in held_routes.difference(&wanted_routes) {
+            self.0.request(libc::RTM_DELROUTE, 0, &route_body(index, *subnet, *source))?;
+        }
+        // Appending leaves alone another device's route to the same subnet.
+        for (subnet, source) in wanted_routes.difference(&held_routes) {
+            self.0.request(libc::RTM_NEWROUTE, CREATE | APPEND, &route_body(index, *subnet, *source))?;
+        }
+        for address in held_addresses.difference(&wanted_addresses) {
+            self.0.request(libc::RTM_DELADDR, 0, &address_body(index, *address))?;
+        }
+        Ok(held_addresses != wanted_addresses || held_routes != wanted_routes)
+    }
+
+    /// The subnets that this host reaches without a router, its own addresses included.
+    pub(crate) fn list_local_subnets(&mut self) -> io::Result<Vec<IpNet>> {
+        let is_local = |route: &Route| route.link.is_some() && !route.has_gateway && route.destination.prefix_len() > 1;
+        Ok(self.list_routes()?.into_iter().filter(is_local).map(|route| route.destination).collect())
+    }
+
+    /// A device's addresses, without the link-local one that the kernel adds.
+    fn list_addresses(&mut self, index: u32) -> io::Result<BTreeSet<IpNet>> {
+        let replies = self.0.request(libc::RTM_GETADDR, DUMP, &Body::new(&[0; ADDRESS_HEADER]))?;
+        let parse = |body: &Vec<u8>| {
+            let [_, prefix, _, scope] = array(body, 0)?;
+            let address = parse_address(find_attribute(body, ADDRESS_HEADER, libc::IFA_ADDRESS)?)?;
+            let is_listed = u32::from_ne_bytes(array(body, 4)?) == index && scope == libc::RT_SCOPE_UNIVERSE;
+            IpNet::new(address, prefix).ok().filter(|_| is_listed)
+        };
+        Ok(replies.iter().filter_map(parse).collect())
+    }
+
+    /// All routes except default routes.
+    fn list_routes(&mut self) -> io::Result<Vec<Route>> {
+        let replies = self.0.request(libc::RTM_GETROUTE, DUMP, &Body::new(&[0; ROUTE_HEADER]))?;
+        Ok(replies.iter().filter_map(|body| parse_route(body)).collect())
+    }
+}
+
+/// An `ifinfomsg` that switches `flags` on.
+fn link_header(index: u32, flags: u32) -> Body {
+    Body::new([0, index, flags, flags].map(u32::to_ne_bytes).as_flattened())
+}
+
+fn address_body(index: u32, address: IpNet) -> Body {
+    let header = [family_of(address.addr()), address.prefix_len(), libc::IFA_F_NODAD as u8, libc::RT_SCOPE_UNIVERSE];
+    Body::new([header, index.to_ne_bytes()].as_flattened())
+        .with_address(libc::IFA_LOCAL, address.addr())
+        .with_address(libc::IFA_ADDRESS, address.addr())
+}
+
+fn route_body(index: u32, subnet: IpNet, source: Option<IpAddr>) -> Body {
+    let destination = [family_of(subnet.addr()), subnet.prefix_len(), 0, 0];
+    let kind = [libc::RT_TABLE_MAIN, libc::RTPROT_STATIC, libc::RT_SCOPE_LINK, libc::RTN_UNICAST];
+    let body = Body::new([destination, kind, [0; 4]].as_flattened())
+        .with_address(libc::RTA_DST, subnet.addr())
+        .with(libc::RTA_OIF, &index.to_ne_bytes());
+    match source {
+        Some(source) => body.with_address(libc::RTA_PREFSRC, source),
+        None => body,
+    }
+}
+
+fn parse_link(body: &[u8]) -> Option<Link> {
+    let find = |kind| find_attribute(body, LINK_HEADER, kind);
+    let kind = find(libc::IFLA_LINKINFO).and_then(|info| find_attribute(info, 0, libc::IFLA_INFO_KIND));
+    let counter =
+        |offset| find(libc::IFLA_STATS64).and_then(|stats| array(stats, offset)).map_or(0, u64::from_ne_bytes);
+    Some(Link {
+        index: u32::from_ne_bytes(array(body, 4)?),
+        name: parse_text(find(libc::IFLA_IFNAME)?),
+        kind: kind.map(parse_text).unwrap_or_default(),
+        is_up: u32::from_ne_bytes(array(body, 8)?) & libc::IFF_UP as u32 != 0,
+        mtu: u32::from_ne_bytes(array(find(libc::IFLA_MTU)?, 0)?),
+        packets: counter(0).wrapping_add(counter(8)),
+    })
+}
+
+fn parse_route(body: &[u8]) -> Option<Route> {
+    let find = |kind| find_attribute(body, ROUTE_HEADER, kind);
+    let [_, prefix, _, _, table, protocol] = array(body, 0)?;
+    Some(Route {
+        destination: IpNet::new(parse_address(find(libc::RTA_DST)?)?, prefix).ok()?,
+        link: find(libc::RTA_OIF).and_then(|value| array(value, 0)).map(u32::from_ne_bytes),
+        source: find(libc::RTA_PREFSRC).and_then(parse_address),
+        has_gateway: find(libc::RTA_GATEWAY).is_some() || find(ROUTE_VIA).is_some(),
+        table,
+        protocol,
+    })
+}
