@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dunlin_gossip::limits::{MAX_REPLICAS, MAX_SERVICES};
 use dunlin_gossip::rng::Seed;
 
-pub use crate::check::Violation;
+pub use crate::check::state::Violation;
 pub use crate::report::Report;
 pub use crate::report::json::{Outcome, Timed};
 pub use crate::search::shrink::{Progress, Shrunk};

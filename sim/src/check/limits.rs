@@ -2,8 +2,8 @@
 
 use super::{p3_crons, p7_share};
 use crate::check::node_view;
+use crate::trace::concern::When;
 use crate::trace::measure::seconds;
-use crate::trace::subjects::When;
 use crate::world::World;
 use crate::world::net::HostNo;
 

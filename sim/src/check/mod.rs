@@ -28,23 +28,18 @@ pub(crate) mod p6_at_most_one;
 pub(crate) mod p7_share;
 pub(crate) mod p8_answers;
 pub(crate) mod p8_honest_names;
+pub(crate) mod state;
 pub(crate) mod truth;
 
-use std::collections::BTreeMap;
-
-use dunlin_gossip::model::{Service, ServiceKey};
-use serde::Serialize;
-
-use crate::scenario::{Scenario, Start};
-use crate::trace::causes::Trails;
+use crate::trace::concern::{Concern, When};
 use crate::trace::measure::seconds;
-use crate::trace::subjects::{Concern, When};
 use crate::world::World;
 use crate::world::event::Event;
 use crate::world::host::Host;
 use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
+use state::Violation;
 
 /// While something is on its way to all, it is looked at so often; and first so long after it began.
 const BUSY_PAUSE: Nanos = 50 * MS;
@@ -55,96 +50,10 @@ const FRESH: Nanos = 5 * SECOND;
 /// A world that was settled is asked again after this: to go through all that runs in it costs what all its events do.
 const SETTLED_PAUSE: Nanos = 4 * SECOND;
 
-/// A promise that was not kept.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct Violation {
-    /// Which.
-    pub invariant: String,
-    /// When, in virtual seconds.
-    pub at_s: f64,
-    /// What, where, the last events, and how to see it again.
-    pub detail: String,
-}
-
 /// An eventual promise that does not hold now.
 pub(crate) struct Broken {
     pub(crate) invariant: &'static str,
     pub(crate) detail: String,
-}
-
-/// The state of all checks.
-#[derive(Debug)]
-pub(crate) struct Checks {
-    pub(crate) violations: Vec<Violation>,
-    /// What each of these is about, if it is about anybody.
-    pub(crate) concerns: Vec<Concern>,
-    /// What is looked for, in a run that is had again for that.
-    pub(crate) trails: Option<Box<Trails>>,
-    quiet_from: Nanos,
-    calm_from: Nanos,
-    /// When it ended that hosts lost packets.
-    healed: BTreeMap<HostNo, Nanos>,
-    settle_by: Nanos,
-    membership_since: Option<Nanos>,
-    /// Who saw it otherwise when that was asked last.
-    doubted: HostNo,
-    state_since: Option<Nanos>,
-    /// Whether all held at the last look before `settle_by`, or has since.
-    is_settled: bool,
-    last_settled: Option<Nanos>,
-    is_late: bool,
-    /// The last look, up to which hosts count how long their links have stood.
-    pub(crate) looked: Nanos,
-    /// The next one: all others in the queue are void.
-    look_at: Nanos,
-    /// Whose names are judged next.
-    turn: usize,
-    /// What the last agent wanted when it ended, and no other ran.
-    last_word: Vec<(ServiceKey, std::sync::Arc<Service>)>,
-}
-
-impl Checks {
-    pub(crate) fn new(scenario: &Scenario) -> Self {
-        let quiet_from = scenario.quiet_from();
-        let start = match scenario.start {
-            Start::Warm | Start::Joined | Start::Running => 0,
-            Start::Cold { within } => within,
-        };
-        Self {
-            violations: Vec::new(),
-            concerns: Vec::new(),
-            trails: None,
-            quiet_from,
-            calm_from: start + 5 * SECOND,
-            healed: BTreeMap::new(),
-            settle_by: quiet_from + scenario.settle,
-            membership_since: Some(0),
-            doubted: 0,
-            state_since: Some(0),
-            is_settled: false,
-            last_settled: None,
-            is_late: false,
-            looked: 0,
-            look_at: 0,
-            turn: 0,
-            last_word: Vec::new(),
-        }
-    }
-
-    /// These hosts lost packets, and no longer do: they are soon heard, but not at once.
-    pub(crate) fn healed(&mut self, hosts: impl Iterator<Item = HostNo>, now: Nanos) {
-        self.healed.extend(hosts.map(|host| (host, now)));
-    }
-
-    /// True if a host was not among these just now.
-    pub(crate) fn is_heard(&self, host: HostNo, now: Nanos) -> bool {
-        self.healed.get(&host).is_none_or(|at| at + SECOND <= now)
-    }
-
-    /// True once the start is over, so that a member held down is a misjudgement and not a greeting that is still to come.
-    pub(crate) const fn is_calm(&self, now: Nanos) -> bool {
-        now >= self.calm_from
-    }
 }
 
 impl World {

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, Resources, ServiceKey, Slot};
 
 use crate::trace::measure::{Samples, seconds};
-use crate::trace::recording::Stays;
+use crate::trace::stays::Stays;
 use crate::world::host_set::HostSet;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;

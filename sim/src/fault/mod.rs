@@ -8,10 +8,11 @@ mod choose;
 mod crash;
 mod network;
 mod spoil;
+pub(crate) mod state;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{Exit, Input};
+use dunlin_core::contract::Exit;
 use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
@@ -24,50 +25,6 @@ use crate::world::host::Host;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 use crate::world::workload::ProcessStep;
-
-/// What faults have done so far.
-#[derive(Debug, Default)]
-pub(crate) struct Faults {
-    /// What bit, by the word that scenario files use, and how often.
-    pub(crate) bites: BTreeMap<&'static str, u64>,
-    /// Lines of the scenario that met nobody: when, and their word.
-    missed: BTreeSet<(Nanos, &'static str)>,
-    /// The timeline as it happened, with every choice made.
-    pub(crate) script: Vec<Step>,
-    /// How many keys were made for hosts that were set up anew.
-    pub(crate) keys: u32,
-    /// Inputs that had to wait for the end of the call that caused them.
-    pub(crate) inbox: VecDeque<(HostNo, u32, Input)>,
-    /// Hosts whose disks were saved, in order: the next to crash.
-    saved: Vec<HostNo>,
-    /// Hosts that died with everything, when, and who already knows.
-    dead: BTreeMap<HostNo, (Nanos, BTreeSet<HostNo>)>,
-    /// The hosts that must keep all promises by themselves; all, as long as there is no core.
-    core: Option<BTreeSet<HostNo>>,
-}
-
-impl Faults {
-    /// Something has had an effect.
-    pub(crate) fn bite(&mut self, word: &'static str) {
-        *self.bites.entry(word).or_default() += 1;
-    }
-
-    /// An observer holds a host down: the time since its death, if it is dead and this is news.
-    pub(crate) fn detected(&mut self, by: HostNo, about: HostNo, now: Nanos) -> Option<Nanos> {
-        let (since, known) = self.dead.get_mut(&about)?;
-        known.insert(by).then(|| now - *since)
-    }
-
-    /// True once faults have come to an end among the core.
-    pub(crate) const fn is_calm(&self) -> bool {
-        self.core.is_some()
-    }
-
-    /// True if promises are judged at this host: it is not one of those that stand still for good.
-    pub(crate) fn is_judged(&self, host: HostNo) -> bool {
-        self.core.as_ref().is_none_or(|core| core.contains(&host))
-    }
-}
 
 impl World {
     /// Does the next line of the timeline. In the calm, what cuts that take turns had still in store is void.
@@ -155,7 +112,7 @@ impl World {
                 let until = self.now + time;
                 named(at)
                     .into_iter()
-                    .for_each(|host| self.write_again(host, crate::operators::Loop { until, every, kib }));
+                    .for_each(|host| self.write_again(host, crate::world::event::Loop { until, every, kib }));
             }
             Action::Crash { what: Crash::Processes, hosts } => {
                 self.strike_processes(&hosts, word, ProcessStep::End(Exit::Signal(9)), rng);

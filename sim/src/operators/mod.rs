@@ -22,9 +22,9 @@ use crate::check::{p2_unknown_kinds, p2_versions};
 use crate::operators::promise::{About, Promise};
 use crate::scenario::{Count, Files, Order, RolloutWord, ServiceLine, Swallowed, WaveLine};
 use crate::world::World;
-use crate::world::event::Event;
+use crate::world::event::{Event, Loop};
 use crate::world::host::Host;
-use crate::world::join_queue::Door;
+use crate::world::join_queue::door::Door;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
@@ -57,14 +57,6 @@ enum Pending {
     Loop {
         host: HostNo,
     },
-}
-
-/// A program that writes in a loop.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Loop {
-    pub(crate) until: Nanos,
-    pub(crate) every: Nanos,
-    pub(crate) kib: u32,
 }
 
 /// All operators together.

@@ -5,7 +5,8 @@ use super::marks::shortened;
 use super::markup::{Markup, px};
 use super::paper::{Axis, LEFT, RIGHT, TOP, width};
 use crate::trace::measure::seconds;
-use crate::trace::recording::{Recording, Stay};
+use crate::trace::recording::Recording;
+use crate::trace::stays::Stay;
 use crate::world::queue::Nanos;
 
 /// Height of a replica's row.

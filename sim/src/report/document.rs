@@ -10,7 +10,8 @@ use super::marks::Mark;
 use crate::trace::chronicle::{Accusation, Message, Note, Past};
 use crate::trace::failover::Failover;
 use crate::trace::measure::{Quantiles, seconds};
-use crate::trace::recording::{Heat, Recording, Series, Stay};
+use crate::trace::recording::{Heat, Recording, Series};
+use crate::trace::stays::Stay;
 use crate::world::host_names::HostNames;
 use crate::world::queue::Nanos;
 

@@ -5,7 +5,7 @@ use super::markup::Markup;
 use super::paper::Axis;
 use super::scale::count;
 use super::{Material, band, chart, charts, distribution, failovers, heat, lamport, tables, timeline};
-use crate::check::Violation;
+use crate::check::state::Violation;
 
 const STYLE: &str = include_str!("style.css");
 /// So many broken promises are seen at once.

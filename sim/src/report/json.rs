@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use dunlin_core::Counts;
 use serde::Serialize;
 
+use crate::check::p3_progress;
+use crate::check::state::Violation;
 use crate::check::truth::Figures;
-use crate::check::{Violation, p3_progress};
 use crate::trace::measure::{Quantiles, Sample, Samples, Spread};
 use crate::world::World;
 

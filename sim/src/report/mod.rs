@@ -138,13 +138,14 @@ fn distributions(outcomes: &[Outcome]) -> Vec<Distribution> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Violation;
+    use crate::check::state::Violation;
     use crate::operators::stack;
     use crate::scenario::{self, Action, Crash, Scenario, Step, Target};
     use crate::trace::chronicle::{Chronicle, Kind, Message, Note, Past};
     use crate::trace::failover::Loss;
     use crate::trace::measure::{Quantiles, Sample};
-    use crate::trace::recording::{Heat, Series, Stays};
+    use crate::trace::recording::{Heat, Series};
+    use crate::trace::stays::Stays;
     use crate::world::World;
     use crate::world::host_names::HostNames;
     use crate::world::net::Conditions;

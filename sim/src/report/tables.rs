@@ -8,7 +8,7 @@ use super::marks::shortened;
 use super::markup::Markup;
 use super::scale::{bytes, count, grouped, rounded, time};
 use crate::trace::measure::seconds;
-use crate::trace::recording::Stay;
+use crate::trace::stays::Stay;
 use dunlin_gossip::model::ReplicaKey;
 
 /// More seeds are not listed; all are in `report.json`.

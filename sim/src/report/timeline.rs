@@ -5,7 +5,7 @@ use super::marks::Mark;
 use super::markup::{Markup, px};
 use super::paper::{Axis, RIGHT, TOP, width};
 use super::scale::count;
-use crate::check::Violation;
+use crate::check::state::Violation;
 
 /// Height of a row.
 const ROW: f64 = 16.0;

@@ -5,7 +5,8 @@ use dunlin_gossip::model::TaintEffect;
 use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
-use super::{Count, RolloutWord};
+use super::RolloutWord;
+use super::notation::Count;
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::Nanos;
 

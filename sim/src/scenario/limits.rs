@@ -1,8 +1,7 @@
 //! What a scenario's figures may come to. Some promises hold only where little else goes wrong: that nobody healthy is given
 //! up, that an agent's restart moves nothing. A scenario that is about one of them says so here, and is judged by it at its end.
 
-use super::Count;
-use super::write::{count, time};
+use super::notation::{Count, count, time};
 use super::yaml::{Map, Value};
 use crate::world::queue::Nanos;
 

@@ -8,10 +8,10 @@ use dunlin_gossip::model::{Mode, RolloutPolicy, Service, ServiceSpec, Strategy};
 
 use super::model::line;
 use super::node::ZONE;
-use super::parse::small;
-use super::yaml::{Map, Value};
-use super::zones::{numbered, zones_named};
-use super::{MOST_ZONES, NodeLine, Ordered, ServiceLine, When};
+use super::notation::{MOST_ZONES, numbered};
+use super::yaml::{Map, Value, small};
+use super::zones::zones_named;
+use super::{NodeLine, Ordered, ServiceLine, When};
 use crate::bench::placing::list;
 use crate::world::queue::{MS, Nanos, SECOND};
 

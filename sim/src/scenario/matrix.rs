@@ -3,8 +3,9 @@
 //! line of names above and columns of names on the left, also numbers that stand for names. What is empty, zero,
 //! negative or `nan` off the diagonal is missing: the way back stands in, or the median of all.
 
+use std::collections::BTreeMap;
+
 use super::decimal::scaled;
-use super::node::by_name;
 use crate::world::queue::Nanos;
 
 /// One-way times between machines.
@@ -162,6 +163,15 @@ fn filled(round_trips: &[Option<Nanos>], size: usize) -> Option<(Vec<Nanos>, Nan
         at(a, b).unwrap_or(missing) / 2
     };
     Some((pairs().map(time).collect(), median / 2))
+}
+
+/// Which machine of a recording each host is, by its name; none if no host is called as a machine there. Of machines
+/// with one name it is the first.
+pub(super) fn by_name(hosts: &[Option<String>], machines: &[impl AsRef<str>]) -> Option<Vec<Option<usize>>> {
+    let numbers: BTreeMap<&str, usize> =
+        machines.iter().enumerate().rev().map(|(number, name)| (name.as_ref(), number)).collect();
+    let found: Vec<Option<usize>> = hosts.iter().map(|name| numbers.get(name.as_deref()?).copied()).collect();
+    found.iter().any(Option::is_some).then_some(found)
 }
 
 #[cfg(test)]

@@ -6,11 +6,13 @@ mod churn;
 mod compose;
 mod decimal;
 mod keys;
+pub(crate) mod latency;
 mod limits;
 mod lists;
 mod matrix;
 mod model;
 mod node;
+mod notation;
 mod outages;
 mod parse;
 mod parse_action;
@@ -35,6 +37,8 @@ pub use matrix::{Matrix, Unit};
 pub(crate) use model::line as modelled;
 pub use model::{quoted, service_text};
 pub use node::{NodeLine, Ordered};
+pub use notation::Count;
+pub(crate) use notation::time;
 pub use outages::Outages;
 pub use parse::{is_compose, parse, parse_with};
 pub(crate) use parse::{read_conditions, read_limits, read_node, read_service, read_time};
@@ -42,7 +46,7 @@ pub use policy::RolloutWord;
 pub use waves::WaveLine;
 pub(crate) use waves::read_waves;
 pub use when::When;
-pub(crate) use write::{conditions_text, service_line, time};
+pub(crate) use write::{conditions_text, service_line};
 pub(crate) use zones::read_zones;
 pub use zones::{Zones, zones_named};
 
@@ -52,8 +56,6 @@ use crate::world::workload::Behaviour;
 
 /// The most hosts that a world may have.
 pub(crate) const MAX_HOSTS: u32 = 100_000;
-/// Zones are lettered.
-const MOST_ZONES: u32 = 26;
 
 /// The built-in scenarios by name.
 const BUILT_IN: &[(&str, &str)] = &[
@@ -271,29 +273,6 @@ impl ServiceLine {
     /// How its processes behave if nothing is said of them.
     pub(crate) fn usual(&self) -> Behaviour {
         self.model.as_deref().map_or_else(parse::ordinary, model::behaviour)
-    }
-}
-
-/// A number that may depend on the number of hosts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Count {
-    /// So many.
-    Fixed(u32),
-    /// So many for each host.
-    PerHost(u32),
-    /// So many in a hundred hosts, at least one.
-    Percent(u32),
-}
-
-impl Count {
-    /// How many that is among so many hosts.
-    #[must_use]
-    pub fn among(self, hosts: u32) -> u32 {
-        match self {
-            Self::Fixed(n) => n,
-            Self::PerHost(n) => n.saturating_mul(hosts),
-            Self::Percent(n) => (u64::from(hosts) * u64::from(n) / 100).max(1).try_into().unwrap_or(u32::MAX),
-        }
     }
 }
 

@@ -9,8 +9,9 @@ use dunlin_gossip::model::{Cron, Mode, Prefer, Probe, RolloutPolicy, Service, Se
 use serde::Serialize;
 use serde_json::{Map as Object, Value as Json};
 
+use super::notation::Count;
 use super::yaml::Value;
-use super::{Count, ServiceLine, parse};
+use super::{ServiceLine, parse};
 use crate::world::workload::Behaviour;
 
 /// A process of a job that says nothing ends after so long.

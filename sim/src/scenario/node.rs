@@ -5,12 +5,11 @@ use std::iter::repeat_n;
 
 use dunlin_gossip::model::{DeviceGroup, Further, NodeName, Resources, Supply, Taint};
 
+use super::Scenario;
 use super::model::quoted;
-use super::parse::small;
-use super::write::zone_letter;
-use super::yaml::Value;
-use super::zones::{numbered, zones_beside};
-use super::{MOST_ZONES, Scenario};
+use super::notation::{MOST_ZONES, numbered, zone_letter};
+use super::yaml::{Value, small};
+use super::zones::zones_beside;
 
 /// The label by which a node says where it stands.
 pub(super) const ZONE: &str = "zone";
@@ -169,15 +168,6 @@ pub(super) fn zone_names(nodes: &[NodeLine]) -> BTreeMap<String, u32> {
 pub(super) fn host_names(nodes: &[NodeLine]) -> Vec<Option<String>> {
     let names = |line: &NodeLine| repeat_n(line.name.as_ref().map(ToString::to_string), line.count as usize);
     nodes.iter().flat_map(names).collect()
-}
-
-/// Which machine of a recording each host is, by its name; none if no host is called as a machine there. Of machines
-/// with one name it is the first.
-pub(super) fn by_name(hosts: &[Option<String>], machines: &[impl AsRef<str>]) -> Option<Vec<Option<usize>>> {
-    let numbers: BTreeMap<&str, usize> =
-        machines.iter().enumerate().rev().map(|(number, name)| (name.as_ref(), number)).collect();
-    let found: Vec<Option<usize>> = hosts.iter().map(|name| numbers.get(name.as_deref()?).copied()).collect();
-    found.iter().any(Option::is_some).then_some(found)
 }
 
 /// The hosts that a list names, and how many zones they need.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::decimal::scaled;
-use super::node::by_name;
+use super::matrix::by_name;
 
 /// From when to when, in milliseconds of the file's own time.
 type Span = (u64, u64);

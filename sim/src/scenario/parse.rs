@@ -7,14 +7,15 @@ use std::sync::Arc;
 use dunlin_gossip::model::{Mode, Resources, RolloutPolicy};
 
 use super::churn::Churn;
+use super::latency::latency;
 use super::matrix::{Matrix, Unit};
 use super::parse_action::timeline;
-use super::yaml::{Known, Map, Reader, Value, document, no_files, value};
+use super::yaml::{Known, Map, Reader, Value, document, no_files, small, value};
 use super::{
     Limits, MAX_HOSTS, NodeLine, Ordered, Recorded, Scenario, ServiceLine, Start, WaveLine, When, Zones, compose,
     lists, model, node, policy,
 };
-use crate::world::net::{Conditions, preset};
+use crate::world::net::Conditions;
 use crate::world::queue::{MS, Nanos};
 use crate::world::workload::Behaviour;
 
@@ -139,10 +140,6 @@ fn from_files(map: &mut Map<'_>, hosts: u32, services: &mut Vec<ServiceLine>) ->
     Ok(waves)
 }
 
-pub(super) fn small(value: &Value<'_>) -> Result<u32, String> {
-    u32::try_from(value.number()?).map_err(|_| value.refuse("is too large"))
-}
-
 fn start(value: Value<'_>, nodes: &[NodeLine]) -> Result<Start, String> {
     match value.text().as_deref() {
         Ok("warm") => return Ok(Start::Warm),
@@ -205,16 +202,6 @@ fn of_all_or_of_pairs(value: Value<'_>) -> Result<(Vec<Nanos>, Option<Arc<Matrix
     let (name, text) = file.file()?;
     let matrix = Matrix::read(&name, &text, unit, file.host_names())?;
     Ok((Conditions::default().latency, Some(Arc::new(matrix))))
-}
-
-pub(super) fn latency(value: Value<'_>) -> Result<Vec<Nanos>, String> {
-    if !value.is_list() {
-        let refusal = value.refuse("must be loopback, lan, metro, wan, or an ascending list of times");
-        return preset(&value.text()?).ok_or(refusal);
-    }
-    let refusal = value.refuse("must be a non-empty list of times, ascending");
-    let table: Vec<Nanos> = value.list()?.iter().map(Value::time).collect::<Result<_, _>>()?;
-    if table.is_empty() || !table.is_sorted() { Err(refusal) } else { Ok(table) }
 }
 
 /// What a service is like that says nothing about it.

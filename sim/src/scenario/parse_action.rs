@@ -7,7 +7,7 @@ use dunlin_gossip::wire::WireVersion;
 use super::action::{Action, Crash, Cut, DiskFate, Files, Order, Spoil, Step, Swallowed, Target};
 use super::parse::conditions;
 use super::policy;
-use super::yaml::{Map, Value};
+use super::yaml::{Map, Value, small};
 use crate::world::net::{Conditions, HostNo};
 use crate::world::queue::{MS, Nanos};
 
@@ -133,7 +133,7 @@ fn target(value: &Value<'_>) -> Result<Target, String> {
 }
 
 fn hosts(items: Vec<Value<'_>>) -> Result<Vec<HostNo>, String> {
-    items.iter().map(super::parse::small).collect()
+    items.iter().map(small).collect()
 }
 
 /// Where an operator says something: nothing for anywhere, or `{at: [3]}`.
@@ -201,7 +201,7 @@ fn write_loop(value: Value<'_>) -> Result<Action, String> {
     let every_value = map.need("every")?;
     let every: Nanos = every_value.time()?;
     let kib_value = map.need("kib")?;
-    let kib = super::parse::small(&kib_value)?;
+    let kib = small(&kib_value)?;
     if every == 0 {
         return Err(every_value.refuse("must be longer than nothing"));
     }
@@ -277,7 +277,7 @@ fn flip_flop(value: Value<'_>) -> Result<Action, String> {
     let on: Nanos = map.need("on")?.time()?;
     let off: Nanos = map.need("off")?.time()?;
     let times_value = map.need("times")?;
-    let times = super::parse::small(&times_value)?;
+    let times = small(&times_value)?;
     if times == 0 || times > 1_000 {
         return Err(times_value.refuse("must be from 1 to 1000"));
     }

@@ -3,10 +3,8 @@
 use dunlin_gossip::model::{Canary, FailureAction, Promotion, RolloutPolicy, UpdateOrder, UpdatePolicy};
 use dunlin_gossip::time::Duration;
 
-use super::Count;
-use super::parse::small;
-use super::write::{count, time};
-use super::yaml::{Map, Value};
+use super::notation::{Count, count, time};
+use super::yaml::{Map, Value, small};
 use crate::world::queue::Nanos;
 
 const KEYS: &str = "parallelism, delay, order, monitor, on-failure, max-failure-ratio, canary, promote-after";

@@ -4,7 +4,7 @@ use dunlin_core::jobs::cron::parse;
 use dunlin_gossip::model::{Cron, Job, Missed, Overlap};
 use dunlin_gossip::time::Duration;
 
-use super::write::{quoted, time};
+use super::notation::{quoted, time};
 use super::yaml::Value;
 use crate::world::queue::Nanos;
 

@@ -3,9 +3,8 @@
 use dunlin_gossip::model::{Share, Waves};
 use dunlin_gossip::time::Duration;
 
-use super::parse::small;
-use super::write::time;
-use super::yaml::{Value, value};
+use super::notation::time;
+use super::yaml::{Value, small, value};
 use crate::world::queue::Nanos;
 
 /// So many hosts can be named.

@@ -1,6 +1,6 @@
 //! When a service is wanted. Most are from their deploy to the end; tasks of a recorded list come and go.
 
-use super::write::time;
+use super::notation::time;
 use super::yaml::Map;
 use crate::world::queue::Nanos;
 

@@ -7,9 +7,11 @@ use dunlin_gossip::rng::Ratio;
 use dunlin_gossip::wire::WireVersion;
 
 use super::action::{Action, Crash, Cut, DiskFate, Order, Spoil, Target};
-use super::{Count, Limits, Recorded, Scenario, ServiceLine, Start, Zones};
-use crate::world::net::{Conditions, preset_name};
-use crate::world::queue::{MS, Nanos, SECOND};
+use super::latency::table;
+use super::notation::{count, quoted, time, zone_letter};
+use super::{Limits, Recorded, Scenario, ServiceLine, Start, Zones};
+use crate::world::net::Conditions;
+use crate::world::queue::MS;
 
 impl Scenario {
     /// As a scenario file. Reading it gives an equal scenario.
@@ -87,19 +89,6 @@ const fn timeline_head(scenario: &Scenario) -> &'static str {
     if scenario.timeline.is_empty() { "\ntimeline: []\n" } else { "\ntimeline:\n" }
 }
 
-pub(super) fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
-}
-
-/// The shortest exact way to write a time.
-pub(crate) fn time(nanos: Nanos) -> String {
-    match nanos {
-        n if n % SECOND == 0 => format!("{}s", n / SECOND),
-        n if n % MS == 0 => format!("{}ms", n / MS),
-        n => format!("{}us", n / 1_000),
-    }
-}
-
 fn start(start: Start) -> String {
     match start {
         Start::Warm => "warm".to_owned(),
@@ -112,13 +101,6 @@ fn start(start: Start) -> String {
 fn latency(conditions: &Conditions) -> String {
     let Some(pairs) = &conditions.pairs else { return table(&conditions.latency) };
     format!("{{file: {}, unit: {}}}", quoted(&pairs.file), pairs.unit.word())
-}
-
-pub(super) fn table(latency: &[Nanos]) -> String {
-    if let Some(name) = preset_name(latency) {
-        return name.to_owned();
-    }
-    format!("[{}]", latency.iter().map(|nanos| time(*nanos)).collect::<Vec<_>>().join(", "))
 }
 
 /// What differs from an ordinary network.
@@ -220,25 +202,12 @@ pub(crate) fn service_line(service: &ServiceLine) -> String {
     format!("{{{}}}", parts.join(", "))
 }
 
-pub(super) fn count(count: Count) -> String {
-    match count {
-        Count::Fixed(n) => n.to_string(),
-        Count::PerHost(n) => format!("{n}/host"),
-        Count::Percent(n) => format!("{n}%"),
-    }
-}
-
 fn target(target: &Target) -> String {
     match target {
         Target::Count(of) => count(*of),
         Target::Hosts(hosts) => format!("{hosts:?}"),
         Target::Zone(zone) => format!("zone-{}", zone_letter(*zone)),
     }
-}
-
-/// Zones are lettered.
-pub(super) fn zone_letter(zone: u32) -> char {
-    u8::try_from(zone).ok().filter(|zone| *zone < 26).map_or('z', |zone| char::from(b'a' + zone))
 }
 
 fn place(at: &Target) -> String {

@@ -8,9 +8,8 @@ use dunlin_gossip::rng::Ratio;
 use saphyr::{LoadableYamlNode as _, MarkedYaml, Scalar, YamlData};
 use serde_json::Value as Json;
 
-use super::Count;
 use super::keys::given_twice;
-use super::zones::numbered;
+use super::notation::{Count, numbered};
 use crate::world::queue::Nanos;
 
 /// Finds a file that a scenario names: under which path, and what it says.
@@ -346,4 +345,8 @@ impl<'a> Map<'a> {
     pub(super) fn end(self, known: &str) -> Result<(), String> {
         self.entries.values().next().map_or(Ok(()), |value| Err(value.unknown(known)))
     }
+}
+
+pub(super) fn small(value: &Value<'_>) -> Result<u32, String> {
+    u32::try_from(value.number()?).map_err(|_| value.refuse("is too large"))
 }

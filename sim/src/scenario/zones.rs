@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::MOST_ZONES;
-use super::parse::{latency, small};
-use super::write::{table, zone_letter};
-use super::yaml::{Value, value};
+use super::latency::{latency, table};
+use super::notation::{MOST_ZONES, numbered, zone_letter};
+use super::yaml::{Value, small, value};
 use crate::world::queue::Nanos;
 
 /// Zones.
@@ -84,12 +83,6 @@ fn between(value: Value<'_>, count: u32) -> Result<BTreeMap<(u32, u32), Vec<Nano
 /// Zones, as a scenario file has them.
 pub(crate) fn read_zones(text: &str) -> Result<Zones, String> {
     Zones::read(value("zones", text)?)
-}
-
-/// The number of the zone with this letter.
-pub(super) fn numbered(letter: &str) -> Option<u32> {
-    let letter = letter.bytes().next().filter(|byte| letter.len() == 1 && byte.is_ascii_lowercase())?;
-    Some(u32::from(letter - b'a'))
 }
 
 /// Which zone each name gets, by its number: one that is called by a letter is that one, the others get what is left, in the order

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 
-use crate::check::Violation;
+use crate::check::state::Violation;
 use crate::scenario::{Action, Count, Cut, Recorded, Scenario, Spoil, Start, Step, Target, Zones};
 use crate::world::World;
 use crate::world::net::{Conditions, HostNo};

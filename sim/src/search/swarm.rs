@@ -16,11 +16,12 @@ use dunlin_gossip::rng::{Ratio, Rng, Seed};
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::WireVersion;
 
+use crate::scenario::latency::preset;
 use crate::scenario::{
     Action, Count, Crash, Cut, DiskFate, Files, Limits, Order, RolloutWord, Scenario, ServiceLine, Spoil, Start, Step,
     Target, Zones, policy,
 };
-use crate::world::net::{Conditions, preset};
+use crate::world::net::Conditions;
 use crate::world::queue::{MS, Nanos, SECOND};
 use crate::world::workload::Behaviour;
 

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use dunlin_core::contract::{Event as CoreEvent, EventReason};
 use dunlin_gossip::contract::FrameClass;
 
+use crate::trace::concern::Concern;
 use crate::trace::failover::Failovers;
-use crate::trace::subjects::Concern;
 use crate::world::net::HostNo;
 use crate::world::queue::Nanos;
 

@@ -2,9 +2,11 @@
 
 pub(crate) mod causes;
 pub(crate) mod chronicle;
+pub(crate) mod concern;
 pub(crate) mod failover;
 pub(crate) mod measure;
 pub(crate) mod progress;
 pub(crate) mod recording;
+pub(crate) mod stays;
 pub(crate) mod subjects;
 pub(crate) mod suspicions;

@@ -10,7 +10,7 @@ use dunlin_core::Node;
 use dunlin_core::contract::{Event as CoreEvent, EventReason};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, ServiceKey, Slot};
+use dunlin_gossip::model::{Mode, ReplicaKey, ServiceKey, Slot};
 use serde::Serialize;
 
 use crate::check::answers::{Answers, Place};
@@ -19,6 +19,7 @@ use crate::check::p3_progress;
 use crate::scenario::Step;
 use crate::trace::chronicle::{Chronicle, Kind};
 use crate::trace::measure::seconds;
+use crate::trace::stays::Stays;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::host_names::HostNames;
@@ -34,8 +35,6 @@ const LEAST_STEP: Nanos = 10 * MS;
 const MAX_OBSERVERS: usize = 100;
 /// So many nodes have a row of their own in the map of states.
 const MAX_HEAT: usize = 40;
-/// So many stays are kept; a scenario whose processes crash all the time has more.
-const MAX_STAYS: usize = 50_000;
 
 /// Samples at equal distances, a column a figure. Values are those of the moment, those that end in `_per_s` of the time
 /// since the sample before.
@@ -79,55 +78,6 @@ pub(crate) struct Series {
     pub(crate) stale: Vec<u64>,
     /// Instances that are ready and missing in a node's answers, over all nodes.
     pub(crate) missing: Vec<u64>,
-}
-
-/// One process from its start to its end.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Stay {
-    pub(crate) alloc: AllocId,
-    pub(crate) host: HostNo,
-    pub(crate) from: Nanos,
-    pub(crate) ready: Option<Nanos>,
-    pub(crate) to: Option<Nanos>,
-}
-
-/// Where each replica ran, in order of the starts.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Stays {
-    pub(crate) of: BTreeMap<ReplicaKey, Vec<Stay>>,
-    pub(crate) left_out: u64,
-    kept: usize,
-}
-
-impl Stays {
-    /// A process runs.
-    pub(crate) fn started(&mut self, at: Nanos, replica: &ReplicaKey, host: HostNo, alloc: AllocId) {
-        if self.kept == MAX_STAYS {
-            self.left_out += 1;
-            return;
-        }
-        self.kept += 1;
-        let stay = Stay { alloc, host, from: at, ready: None, to: None };
-        self.of.entry(replica.clone()).or_default().push(stay);
-    }
-
-    /// It would pass its probe.
-    pub(crate) fn ready(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId) {
-        if let Some(stay) = self.open(replica, alloc) {
-            stay.ready.get_or_insert(at);
-        }
-    }
-
-    /// It is gone.
-    pub(crate) fn ended(&mut self, at: Nanos, replica: &ReplicaKey, alloc: AllocId) {
-        if let Some(stay) = self.open(replica, alloc) {
-            stay.to = Some(at);
-        }
-    }
-
-    fn open(&mut self, replica: &ReplicaKey, alloc: AllocId) -> Option<&mut Stay> {
-        self.of.get_mut(replica)?.iter_mut().rev().find(|stay| stay.alloc == alloc && stay.to.is_none())
-    }
 }
 
 /// Which nodes held the commonest state when: a letter a sample, `.` for those that do, `x` for those that hold another, and a

@@ -4,35 +4,13 @@
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceName, Slot};
 
 use crate::operators::stack;
+use crate::trace::concern::{Concern, When};
 use crate::world::World;
 use crate::world::net::HostNo;
-use crate::world::queue::Nanos;
 
 /// More of either are not looked for: who is named first counts most.
 const MAX_HOSTS: usize = 3;
 const MAX_REPLICAS: usize = 2;
-
-/// When something was that is judged later.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct When {
-    /// When it began, if that is known,
-    pub(crate) since: Option<Nanos>,
-    /// and when it was over.
-    pub(crate) at: Nanos,
-}
-
-/// What to look for.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Concern {
-    /// Its place among the broken promises.
-    pub(crate) violation: usize,
-    /// Nothing before can have led to it,
-    pub(crate) since: Nanos,
-    /// nor anything after.
-    pub(crate) at: Nanos,
-    pub(crate) hosts: Vec<HostNo>,
-    pub(crate) replicas: Vec<ReplicaKey>,
-}
 
 impl Concern {
     /// None where a promise is about nobody, as that faults have an effect.

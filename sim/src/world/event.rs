@@ -51,7 +51,7 @@ pub(crate) enum Event {
     /// An agent starts.
     AgentStarts { host: HostNo, power: u32 },
     /// A program that writes in a loop writes again.
-    WriteAgain { host: HostNo, again: crate::operators::Loop },
+    WriteAgain { host: HostNo, again: Loop },
     /// Somebody looks whether this host's node was removed, for which another one was asked.
     RemoveAgain { host: HostNo, asked: HostNo },
     /// A newcomer leaves the door of the host that he asked.
@@ -148,4 +148,12 @@ fn told(event: &DriverEvent) -> u64 {
         DriverEvent::Drivers(list) => list.len() as u64,
         DriverEvent::Addresses(report) => report.bindings.len() as u64,
     }
+}
+
+/// A program that writes in a loop.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Loop {
+    pub(crate) until: Nanos,
+    pub(crate) every: Nanos,
+    pub(crate) kib: u32,
 }

@@ -4,7 +4,8 @@
 //! Never: who belongs, which is for the core to say. Nor is anybody sent away for having waited long, as real agents do: he would
 //! knock again at once. Only where the agent stands still for longer than that do all look for another one.
 
-use std::collections::{BTreeSet, VecDeque};
+pub(crate) mod door;
+
 use std::sync::Arc;
 
 use dunlin_gossip::engine::owed_copy;
@@ -15,9 +16,8 @@ use crate::world::disk::Image;
 use crate::world::event::Event;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
+use door::{Door, PLACES};
 
-/// Newcomers that an agent serves at a time.
-const PLACES: usize = 8;
 /// What a member's admission takes in an answer, with the certificate and the keys that records lack here.
 const ADMISSION: u64 = 480;
 /// QUIC sends so much before the first acknowledgement, and twice as much after each (RFC 9002 section 7.3.1).
@@ -26,20 +26,6 @@ const FIRST_WINDOW: u64 = 12_000;
 const KNOCK_PAUSE: Nanos = 500 * MS;
 /// So long newcomers wait for their turn.
 pub(crate) const TURN: Nanos = 6 * SECOND;
-
-/// Who stands at a host's door.
-#[derive(Debug, Default)]
-pub(crate) struct Door {
-    inside: BTreeSet<HostNo>,
-    waiting: VecDeque<HostNo>,
-}
-
-impl Door {
-    /// The next one, if there is a place.
-    fn turn(&mut self) -> Option<HostNo> {
-        if self.inside.len() < PLACES { self.waiting.pop_front() } else { None }
-    }
-}
 
 /// How many round trips an answer of so many bytes takes.
 fn round_trips(bytes: u64) -> u64 {

@@ -28,11 +28,12 @@ use dunlin_gossip::model::{AllocId, ReplicaKey};
 use dunlin_gossip::rng::{Rng, Seed};
 
 use crate::check::answers::Answers;
-use crate::check::draining_answers::Partings;
+use crate::check::draining_answers::state::Partings;
 use crate::check::node_view;
+use crate::check::state::Checks;
 use crate::check::truth::{Run, Truth};
-use crate::check::{Checks, p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p7_share, p8_answers};
-use crate::fault::Faults;
+use crate::check::{p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p7_share, p8_answers};
+use crate::fault::state::Faults;
 use crate::operators::Operator;
 use crate::scenario::{Scenario, Start, Step};
 use crate::trace::chronicle::Chronicle;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use dunlin_gossip::contract::Frame;
 use dunlin_gossip::rng::{Ratio, Rng};
 
+use crate::scenario::latency::preset;
 use crate::scenario::{Cut, Matrix, Zones};
 use crate::world::queue::{MS, Nanos, SECOND};
 
@@ -53,23 +54,6 @@ impl Default for Conditions {
             bandwidth: 0,
         }
     }
-}
-
-/// Tables of one-way latency by name. Guesses of ordinary places, skewed low with a tail.
-pub(crate) fn preset(name: &str) -> Option<Vec<u64>> {
-    let micros: &[u64] = match name {
-        "loopback" => &[20, 30, 40, 60, 200],
-        "lan" => &[100, 150, 200, 250, 300, 400, 600, 1_000, 2_000],
-        "metro" => &[500, 800, 1_000, 1_200, 1_500, 2_000, 3_000, 5_000, 10_000],
-        "wan" => &[5_000, 10_000, 20_000, 30_000, 40_000, 60_000, 80_000, 110_000, 150_000],
-        _ => return None,
-    };
-    Some(micros.iter().map(|us| us * 1_000).collect())
-}
-
-/// The name of a table that has one.
-pub(crate) fn preset_name(table: &[u64]) -> Option<&'static str> {
-    ["loopback", "lan", "metro", "wan"].into_iter().find(|name| preset(name).is_some_and(|known| known == table))
 }
 
 /// Numbers a host.
