@@ -1,0 +1,72 @@
+//! The names and numbers of one node's part of the network.
+
+use crate::Error;
+
+const MAX_TABLE_NAME: usize = 28;
+/// The kernel's limit for the name of a device.
+const MAX_DEVICE_NAME: usize = 15;
+
+/// The names and numbers of one node's part of the network. The devices need not exist yet.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Config {
+    /// The name of our nftables tables, and the comment on our iptables rules. It bears the node's id.
+    pub table: String,
+    /// The tunnel's device.
+    pub tunnel_device: String,
+    /// The names of all bridges of this node start with it, and the name of no other device does.
+    pub bridge_prefix: String,
+    /// The tunnel's UDP port.
+    pub tunnel_port: u16,
+    /// The tunnel's MTU.
+    pub mtu: u16,
+}
+
+impl Config {
+    /// Checks that the names can stand in rules without escaping.
+    pub(crate) fn validate(&self) -> Result<(), Error> {
+        let limits = [
+            (&self.table, MAX_TABLE_NAME),
+            (&self.tunnel_device, MAX_DEVICE_NAME),
+            // Rules append a wildcard to the prefix.
+            (&self.bridge_prefix, MAX_DEVICE_NAME - 1),
+        ];
+        for (name, limit) in limits {
+            let starts_with_letter = name.starts_with(|first: char| first.is_ascii_alphabetic());
+            if !starts_with_letter || name.len() > limit || !name.chars().all(is_plain) {
+                return Err(Error::BadName(name.clone()));
+            }
+        }
+        if self.is_bridge(&self.tunnel_device) {
+            return Err(Error::BadName(self.tunnel_device.clone()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_bridge(&self, device: &str) -> bool {
+        device.starts_with(&self.bridge_prefix)
+    }
+}
+
+/// True if the character has no special meaning to nft or iptables.
+pub(crate) fn is_plain(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '-' | '_')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(table: &str, tunnel_device: &str, bridge_prefix: &str) -> Config {
+        let [table, tunnel_device, bridge_prefix] = [table, tunnel_device, bridge_prefix].map(str::to_owned);
+        Config { table, tunnel_device, bridge_prefix, tunnel_port: 7401, mtu: 1280 }
+    }
+
+    #[test]
+    fn names_that_would_change_a_rule_are_refused() {
+        assert!(config("dunlin-1a2b", "dlt1a2b", "dlb1a2b").validate().is_ok());
+        assert!(config("a; flush ruleset", "dlt", "dlb").validate().is_err());
+        assert!(config("dunlin", "dlt\"", "dlb").validate().is_err());
+        assert!(config("dunlin", "dlt", "").validate().is_err(), "an empty prefix matches every device");
+        assert!(config("dunlin", "dlt", "dl").validate().is_err(), "the tunnel would count as a bridge");
+    }
+}

@@ -1,0 +1,210 @@
+//! Finds what is in the way of the network on this host, for `dunlin doctor`. It changes nothing.
+//!
+//! `iptables` and `nftables` read the rules of other programs into chains. `walk` sends imaginary packets through them.
+
+mod iptables;
+mod nftables;
+mod walk;
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+
+use dunlin_network::{HostPlan, gateway};
+
+use self::walk::{Hook, Packet};
+use crate::firewall::open_socket;
+use crate::netlink::Socket;
+use crate::netlink::nftables::Family;
+use crate::netlink::route::{self, Link};
+use crate::rules::{PERMITTED_MARK, is_local};
+use crate::sysctl::{self, Sysctl};
+use crate::table::Table;
+use crate::{Config, Error};
+
+/// TCP sends its first keepalive after two hours. An idle connection must be tracked for longer than that.
+const MIN_IDLE_SECONDS: u32 = 7_500;
+
+/// Something that is in the way of the network.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Finding {
+    /// Our nftables table is not loaded.
+    TableMissing,
+    /// The kernel does not filter bridge ports, so a container can forge a neighbour's address.
+    PortsUnguarded,
+    /// A kernel setting has the wrong value.
+    WrongSysctl(Sysctl),
+    /// The kernel forgets idle TCP connections so early that keepalives do not save them.
+    ShortIdleTimeout {
+        /// The value of `nf_conntrack_tcp_timeout_established`.
+        seconds: u32,
+    },
+    /// The table of tracked connections is at least nine tenths full. The kernel drops new connections when it is full.
+    TrackingNearlyFull {
+        /// The value of `nf_conntrack_max`.
+        limit: u32,
+    },
+    /// Another program's rule drops our traffic.
+    Blocked {
+        /// The traffic that is dropped.
+        traffic: Traffic,
+        /// The rule that drops it.
+        by: Culprit,
+    },
+}
+
+/// A kind of traffic that the network needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Traffic {
+    /// Encrypted packets from a peer to this UDP port.
+    TunnelPort(u16),
+    /// DNS queries of this host's containers.
+    DnsFromContainers,
+    /// DNS queries of other hosts' containers.
+    DnsFromTunnel,
+    /// Connections from other hosts' containers to this host's.
+    FromTunnel,
+    /// Connections from this host's containers to other hosts'.
+    ToTunnel,
+    /// Connections between this host's containers.
+    BetweenContainers,
+}
+
+/// A rule or a policy of another program.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Culprit {
+    /// Its table, with the program that shows it: `nft inet filter`, `iptables-legacy raw`.
+    pub table: String,
+    /// Its chain.
+    pub chain: String,
+    /// The rule as that program prints it; none for the chain's policy.
+    pub rule: Option<String>,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TableMissing => f.write_str("the network's nftables table is missing"),
+            Self::PortsUnguarded => f.write_str("containers can forge addresses: no nftables rules on bridge ports"),
+            Self::WrongSysctl(sysctl) => write!(f, "{sysctl} is not set"),
+            Self::ShortIdleTimeout { seconds } => write!(f, "the kernel forgets idle connections after {seconds} s"),
+            Self::TrackingNearlyFull { limit } => {
+                write!(f, "the kernel tracks nearly its limit of {limit} connections")
+            }
+            Self::Blocked { traffic, by } => write!(f, "{by} drops {traffic}"),
+        }
+    }
+}
+
+impl fmt::Display for Traffic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TunnelPort(port) => write!(f, "packets to the tunnel's port {port}/udp"),
+            Self::DnsFromContainers => f.write_str("DNS queries of this host's containers"),
+            Self::DnsFromTunnel => f.write_str("DNS queries of other hosts' containers"),
+            Self::FromTunnel => f.write_str("connections from other hosts' containers"),
+            Self::ToTunnel => f.write_str("connections to other hosts' containers"),
+            Self::BetweenContainers => f.write_str("connections between this host's containers"),
+        }
+    }
+}
+
+impl fmt::Display for Culprit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { table, chain, rule } = self;
+        match rule {
+            Some(rule) => write!(f, "the rule `{rule}` of chain {chain} ({table})"),
+            None => write!(f, "the policy of chain {chain} ({table})"),
+        }
+    }
+}
+
+/// Finds what is in the way of this plan.
+///
+/// It names a rule only if it is sure: a rule with a condition that it does not understand counts as harmless.
+///
+/// # Errors
+/// If the rules or the devices cannot be read.
+pub fn diagnose(config: &Config, plan: &HostPlan) -> Result<Vec<Finding>, Error> {
+    config.validate()?;
+    let mut findings = Vec::new();
+    let mut socket = open_socket()?;
+    if Table::new(Family::Inet, &config.table).handle(&mut socket)?.is_none() {
+        findings.push(Finding::TableMissing);
+    } else if Table::new(Family::Bridge, &config.table).handle(&mut socket)?.is_none() {
+        findings.push(Finding::PortsUnguarded);
+    }
+    let mut routes = route::open().map_err(Error::io("open a routing socket"))?;
+    let links = (0..5).find_map(|_| route::links(&mut routes).transpose()).transpose();
+    let links = links.map_err(Error::io("list the network devices"))?.unwrap_or_default();
+    let bridges: Vec<String> = links.iter().map(|link| link.name.clone()).filter(|n| config.is_bridge(n)).collect();
+    findings.extend(sysctl::find_corrections(config, &bridges).iter().map(|wrong| Finding::WrongSysctl(wrong.sysctl)));
+    findings.dedup();
+    if let Some(seconds) = sysctl::idle_timeout().filter(|seconds| *seconds < MIN_IDLE_SECONDS) {
+        findings.push(Finding::ShortIdleTimeout { seconds });
+    }
+    if let Some((_, limit)) =
+        sysctl::tracked_connections().filter(|(count, limit)| *limit > 0 && *count >= limit / 10 * 9)
+    {
+        findings.push(Finding::TrackingNearlyFull { limit });
+    }
+    let mut tables = iptables::read();
+    tables.extend(nftables::read(config, &tables)?);
+    let mut probes = tunnel_probes(config, plan, &mut routes, &links);
+    probes.extend(bridges.first().map(|bridge| container_probes(config, plan, bridge)).unwrap_or_default());
+    for (traffic, packet) in probes {
+        for by in tables.iter().filter_map(|table| table.find_culprit(&packet)) {
+            let finding = Finding::Blocked { traffic, by };
+            if !findings.contains(&finding) {
+                findings.push(finding);
+            }
+        }
+    }
+    Ok(findings)
+}
+
+/// One encrypted packet from each peer that has an IPv4 endpoint.
+fn tunnel_probes(config: &Config, plan: &HostPlan, routes: &mut Socket, links: &[Link]) -> Vec<(Traffic, Packet)> {
+    let mut probe = |source| {
+        let (index, destination) = route::route_to(routes, source)?;
+        Some(Packet {
+            hook: Hook::Input,
+            input: links.iter().find(|link| link.index == index)?.name.clone(),
+            output: String::new(),
+            source,
+            destination,
+            protocol: "udp",
+            port: config.tunnel_port,
+            mark: 0,
+        })
+    };
+    let sources = plan.peers.iter().filter_map(|peer| match peer.endpoints.first()?.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    });
+    sources.filter_map(&mut probe).map(|packet| (Traffic::TunnelPort(config.tunnel_port), packet)).collect()
+}
+
+/// The first packets of connections from and to a container on `bridge`.
+fn container_probes(config: &Config, plan: &HostPlan, bridge: &str) -> Vec<(Traffic, Packet)> {
+    let Some(host) = plan.address else { return Vec::new() };
+    let next = |address: Ipv4Addr| Ipv4Addr::from_bits(address.to_bits().saturating_add(1));
+    // Engine 28 has a rule for each container's address, so a real container is the better probe.
+    let local = plan.live.iter().copied().find(|address| is_local(plan, *address)).unwrap_or_else(|| next(host));
+    let packet = |(input, source): (&str, Ipv4Addr), (output, destination): (&str, Ipv4Addr)| {
+        let (hook, protocol, port) =
+            if output.is_empty() { (Hook::Input, "udp", 53) } else { (Hook::Forward, "tcp", 5432) };
+        let mark = if hook == Hook::Input && input == bridge { PERMITTED_MARK } else { 0 };
+        Packet { hook, input: input.to_owned(), output: output.to_owned(), source, destination, protocol, port, mark }
+    };
+    let mut probes = vec![
+        (Traffic::DnsFromContainers, packet((bridge, local), ("", host))),
+        (Traffic::BetweenContainers, packet((bridge, next(local)), (bridge, local))),
+    ];
+    if let Some(subnet) = plan.peers.iter().find_map(|peer| peer.subnets.first()) {
+        let remote = (config.tunnel_device.as_str(), next(gateway(*subnet)));
+        probes.push((Traffic::DnsFromTunnel, packet(remote, ("", host))));
+        probes.push((Traffic::FromTunnel, packet(remote, (bridge, local))));
+        probes.push((Traffic::ToTunnel, packet((bridge, local), remote)));
+    }
+    probes
+}

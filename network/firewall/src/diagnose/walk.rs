@@ -1,0 +1,193 @@
+//! Sends the first packet of an imaginary connection through another program's chains.
+//!
+//! The walk is optimistic. A rule that may or may not match counts if it lets the packet pass, and not if it drops it.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+
+use super::Culprit;
+
+/// Bounds the chains that one walk visits, since each uncertain jump doubles the ways through a table.
+const MAX_VISITS: u32 = 10_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Hook {
+    Prerouting,
+    Input,
+    Forward,
+}
+
+impl Hook {
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let hooks = [("prerouting", Self::Prerouting), ("input", Self::Input), ("forward", Self::Forward)];
+        hooks.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, hook)| hook)
+    }
+}
+
+/// The first packet of an IPv4 connection.
+#[derive(Debug)]
+pub(super) struct Packet {
+    /// The hook that it passes after prerouting.
+    pub(super) hook: Hook,
+    pub(super) input: String,
+    /// Empty for a packet to the host itself.
+    pub(super) output: String,
+    pub(super) source: Ipv4Addr,
+    pub(super) destination: Ipv4Addr,
+    pub(super) protocol: &'static str,
+    /// The destination port.
+    pub(super) port: u16,
+    pub(super) mark: u32,
+}
+
+/// A property of a packet that rules ask for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Field {
+    Input,
+    Output,
+    Source,
+    Destination,
+    Family,
+    Protocol,
+    Port,
+    /// The state and the status of the tracked connection.
+    State,
+    /// The packet mark, with values written `value/mask`.
+    Mark,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Condition {
+    /// The field has one of these values. Ranges are written `first-last`, and a device's name may end with `*`.
+    OneOf {
+        field: Field,
+        values: Vec<String>,
+        is_negated: bool,
+    },
+    Unknown,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Action {
+    Accept,
+    Drop,
+    Return,
+    Jump(String),
+    Goto(String),
+}
+
+/// A rule with a verdict. Rules that only count or log are left out.
+#[derive(Debug)]
+pub(super) struct Rule {
+    pub(super) text: String,
+    pub(super) conditions: Vec<Condition>,
+    pub(super) action: Action,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Chain {
+    pub(super) hook: Option<Hook>,
+    pub(super) drops_by_policy: bool,
+    pub(super) rules: Vec<Rule>,
+}
+
+/// A table of another program.
+#[derive(Debug)]
+pub(super) struct ForeignTable {
+    pub(super) name: String,
+    pub(super) chains: BTreeMap<String, Chain>,
+}
+
+/// The end of a walk through a chain, from the best for the packet to the worst.
+enum Outcome<'a> {
+    Accepted,
+    Returned,
+    Dropped { chain: &'a str, rule: &'a Rule },
+}
+
+impl ForeignTable {
+    /// The rule or policy of this table that is sure to drop the packet.
+    pub(super) fn find_culprit(&self, packet: &Packet) -> Option<Culprit> {
+        let visits = Cell::new(0);
+        let is_passed = |chain: &Chain| chain.hook.is_some_and(|hook| [Hook::Prerouting, packet.hook].contains(&hook));
+        self.chains.iter().filter(|(_, chain)| is_passed(chain)).find_map(|(name, base)| {
+            let (chain, rule) = match self.walk(name, packet, &visits) {
+                Outcome::Dropped { chain, rule } => (chain, Some(rule.text.clone())),
+                Outcome::Returned if base.drops_by_policy => (name.as_str(), None),
+                Outcome::Returned | Outcome::Accepted => return None,
+            };
+            Some(Culprit { table: self.name.clone(), chain: chain.to_owned(), rule })
+        })
+    }
+
+    fn walk<'a>(&'a self, name: &'a str, packet: &Packet, visits: &Cell<u32>) -> Outcome<'a> {
+        visits.set(visits.get() + 1);
+        if visits.get() > MAX_VISITS {
+            return Outcome::Accepted;
+        }
+        let mut may_have_returned = false;
+        for rule in self.chains.get(name).into_iter().flat_map(|chain| &chain.rules) {
+            let results = || rule.conditions.iter().map(|condition| condition.holds(packet));
+            if results().any(|result| result == Some(false)) {
+                continue;
+            }
+            let is_sure = results().all(|result| result.is_some());
+            let outcome = match &rule.action {
+                Action::Accept => Outcome::Accepted,
+                Action::Drop => Outcome::Dropped { chain: name, rule },
+                Action::Return => Outcome::Returned,
+                Action::Goto(target) => self.walk(target, packet, visits),
+                Action::Jump(target) => match self.walk(target, packet, visits) {
+                    Outcome::Returned => continue,
+                    outcome => outcome,
+                },
+            };
+            match outcome {
+                Outcome::Returned if !is_sure => may_have_returned = true,
+                Outcome::Dropped { .. } if !is_sure => {}
+                Outcome::Dropped { .. } if may_have_returned => break,
+                outcome => return outcome,
+            }
+        }
+        Outcome::Returned
+    }
+}
+
+impl Condition {
+    /// True if the packet meets the condition; none if we cannot tell.
+    fn holds(&self, packet: &Packet) -> Option<bool> {
+        let Self::OneOf { field, values, is_negated } = self else { return None };
+        let results = || values.iter().map(|value| field.has_value(packet, value));
+        let is_met = results().any(|result| result == Some(true));
+        (is_met || results().all(|result| result.is_some())).then_some(is_met != *is_negated)
+    }
+}
+
+impl Field {
+    fn has_value(self, packet: &Packet, value: &str) -> Option<bool> {
+        let names = |device: &str| value.strip_suffix('*').map_or(device == value, |start| device.starts_with(start));
+        let (first, last) = value.split_once('-').unwrap_or((value, value));
+        let covers = |address: Ipv4Addr| match value.parse::<Ipv4Net>() {
+            Ok(subnet) => Some(subnet.contains(&address)),
+            Err(_) => Some((first.parse::<Ipv4Addr>().ok()?..=last.parse().ok()?).contains(&address)),
+        };
+        match self {
+            Self::Input => Some(names(&packet.input)),
+            Self::Output => Some(names(&packet.output)),
+            Self::Source => covers(packet.source),
+            Self::Destination => covers(packet.destination),
+            Self::Family => Some(matches!(value, "ip" | "ipv4")),
+            Self::Protocol => Some(value == packet.protocol),
+            Self::Port => Some((first.parse::<u16>().ok()?..=last.parse().ok()?).contains(&packet.port)),
+            Self::State => Some(value.eq_ignore_ascii_case("new")),
+            Self::Mark => {
+                let parse = |number: &str| u32::from_str_radix(number.strip_prefix("0x")?, 16).ok();
+                let (bits, mask) = value.split_once('/').unwrap_or((value, "0xffffffff"));
+                Some(packet.mark & parse(mask)? == parse(bits)?)
+            }
+        }
+    }
+}

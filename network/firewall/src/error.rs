@@ -1,0 +1,46 @@
+//! Why the firewall could not be set up.
+
+use std::io;
+
+/// Why the firewall could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The process lacks `CAP_NET_ADMIN`.
+    #[error("no right to change the firewall: run the agent as root")]
+    NoRights,
+    /// The `nft` program is missing.
+    #[error("the nft program is missing: install the package nftables")]
+    NoNft,
+    /// The kernel cannot filter packets between neighbours on a bridge.
+    #[error("the kernel module br_netfilter is not loaded: run `modprobe br_netfilter`")]
+    NoBridgeNetfilter,
+    /// A name of the [`Config`](crate::Config) cannot stand in a rule.
+    #[error("{0:?} cannot name a firewall table or a device of the network")]
+    BadName(String),
+    /// A program ended with an error.
+    #[error("{program} failed: {message}")]
+    Program {
+        /// The program's name.
+        program: &'static str,
+        /// The start of what it printed.
+        message: String,
+    },
+    /// A system call failed.
+    #[error("cannot {action}: {source}")]
+    Io {
+        /// What was tried.
+        action: &'static str,
+        /// The kernel's answer.
+        source: io::Error,
+    },
+}
+
+impl Error {
+    /// Wraps the error of a system call, for `map_err`.
+    pub(crate) fn io(action: &'static str) -> impl Fn(io::Error) -> Self {
+        move |source| match source.kind() {
+            io::ErrorKind::PermissionDenied => Self::NoRights,
+            _ => Self::Io { action, source },
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Keeps the kernel at the newest plan, whatever other programs do to the firewall.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use dunlin_network::{HostPlan, Pools};
+use ipnet::Ipv4Net;
+
+use crate::flows::Sweeper;
+use crate::iptables::{self, LegacyFingerprint, Mode};
+use crate::netlink::Socket;
+use crate::netlink::nftables::{self, Family};
+use crate::ports::Ports;
+use crate::program::Program;
+use crate::rules::{self, NetworkNumbers};
+use crate::sysctl::{self, Sysctl};
+use crate::table::Table;
+use crate::{Config, Error, firewalld};
+
+/// The pause after `iptables` or `firewall-cmd` has failed. Running them at every repair would keep a core busy.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+/// Something that another program took away, and that is back now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Repair {
+    /// Our nftables tables.
+    Table,
+    /// Our accept rules in iptables.
+    AcceptRules,
+    /// The tunnel's device and port in firewalld.
+    FirewalldZone,
+    /// A kernel setting.
+    Sysctl(Sysctl),
+}
+
+impl fmt::Display for Repair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Table => f.write_str("loaded the nftables rules again"),
+            Self::AcceptRules => f.write_str("added the accept rules to iptables"),
+            Self::FirewalldZone => f.write_str("opened firewalld for the tunnel"),
+            Self::Sysctl(sysctl) => write!(f, "set {sysctl}"),
+        }
+    }
+}
+
+/// One node's rules in the kernel. Dropping it leaves them in force.
+#[derive(Debug)]
+pub struct Firewall {
+    config: Config,
+    socket: Socket,
+    plan: Option<HostPlan>,
+    numbers: NetworkNumbers,
+    table: Table,
+    ports: Ports,
+    /// The table that ties ports to addresses; none if the kernel lacks the `bridge` family.
+    port_table: Option<Table>,
+    sweeper: Sweeper,
+    needs_sweep: bool,
+    /// The generation of nftables at which our tables were last intact.
+    intact_at: Option<u32>,
+    /// The state of all firewalls in which the others were last open for us.
+    open_at: Option<(u32, LegacyFingerprint)>,
+    retry_at: Option<Instant>,
+    /// The repairs that the caller has not been told of.
+    repairs: Vec<Repair>,
+}
+
+impl Firewall {
+    /// Prepares a firewall, and changes nothing. The rules of an earlier run stay until the first [`Self::apply`].
+    ///
+    /// # Errors
+    /// If a name of the configuration is invalid, or netlink is not available.
+    pub fn new(config: Config) -> Result<Self, Error> {
+        config.validate()?;
+        let ports = Ports::open().map_err(Error::io("watch the network devices"))?;
+        let port_table = Table::new(Family::Bridge, &config.table);
+        let is_supported = port_table.check(&ports.rules(sample_plan().pools.containers)).is_ok();
+        Ok(Self {
+            socket: open_socket()?,
+            plan: None,
+            numbers: NetworkNumbers::default(),
+            table: Table::new(Family::Inet, &config.table),
+            ports,
+            port_table: is_supported.then_some(port_table),
+            sweeper: Sweeper::default(),
+            needs_sweep: false,
+            intact_at: None,
+            open_at: None,
+            retry_at: None,
+            repairs: Vec::new(),
+            config,
+        })
+    }
+
+    /// Puts a plan into force in one transaction, and deletes the tracked connections that it ends.
+    ///
+    /// Call it before a container starts with a new address: the rules refuse senders that the plan does not know.
+    ///
+    /// # Errors
+    /// If the kernel or a program refuses. [`Self::repair`] then tries this plan again.
+    pub fn apply(&mut self, plan: &HostPlan) -> Result<(), Error> {
+        let is_first = self.plan.is_none();
+        if self.plan.as_ref() != Some(plan) {
+            self.table.stage(rules::build(&self.config, plan, &mut self.numbers));
+            self.plan = Some(plan.clone());
+            self.stage_ports();
+        }
+        let result = self.converge();
+        if is_first {
+            self.repairs.clear();
+        }
+        result
+    }
+
+    /// Puts back what other programs have removed, and sets up new bridge ports. Returns what it has put back.
+    ///
+    /// Call it once a second, and after a container has started. It runs no program unless something has changed.
+    ///
+    /// # Errors
+    /// If the kernel or a program refuses. A later call tries again.
+    pub fn repair(&mut self) -> Result<Vec<Repair>, Error> {
+        if self.plan.is_some() {
+            self.converge()?;
+        }
+        Ok(std::mem::take(&mut self.repairs))
+    }
+
+    fn converge(&mut self) -> Result<(), Error> {
+        if self.ports.refresh(&self.config).map_err(Error::io("list the network devices"))? {
+            self.stage_ports();
+        }
+        let generation = self.load_tables()?;
+        // A step that keeps failing must not hold up the others.
+        [self.sweep(), self.correct_sysctls(), self.open_other_firewalls(generation)].into_iter().collect()
+    }
+
+    fn stage_ports(&mut self) {
+        if let (Some(table), Some(plan)) = (&mut self.port_table, &self.plan) {
+            table.stage(self.ports.rules(plan.pools.containers));
+        }
+    }
+
+    /// Loads what is pending or damaged. Returns the generation of nftables, if no other program has changed it since.
+    fn load_tables(&mut self) -> Result<u32, Error> {
+        let mut generation = nftables::generation(&mut self.socket).map_err(Error::io("ask nftables for changes"))?;
+        if self.intact_at != Some(generation) {
+            let mut is_damaged = false;
+            for table in std::iter::once(&mut self.table).chain(&mut self.port_table) {
+                is_damaged |= table.detect_damage(&mut self.socket)?;
+            }
+            if is_damaged {
+                self.report(Repair::Table);
+            }
+        }
+        self.needs_sweep |= self.table.is_pending();
+        for table in std::iter::once(&mut self.table).chain(&mut self.port_table) {
+            if table.load(&mut self.socket)? {
+                // Our own transaction is no reason to look at the other firewalls again.
+                generation = generation.wrapping_add(1);
+                self.open_at.iter_mut().for_each(|(seen, _)| *seen = seen.wrapping_add(1));
+            }
+        }
+        self.intact_at = Some(generation);
+        Ok(generation)
+    }
+
+    fn sweep(&mut self) -> Result<(), Error> {
+        if let Some(plan) = self.plan.as_ref().filter(|_| self.needs_sweep) {
+            self.sweeper.sweep(&mut self.socket, plan)?;
+            self.needs_sweep = false;
+        }
+        Ok(())
+    }
+
+    fn correct_sysctls(&mut self) -> Result<(), Error> {
+        for correction in sysctl::find_corrections(&self.config, &self.ports.bridges) {
+            if correction.sysctl == Sysctl::BridgeNetfilter {
+                load_bridge_netfilter()?;
+            }
+            correction.write().map_err(Error::io("change a kernel setting"))?;
+            self.report(Repair::Sysctl(correction.sysctl));
+        }
+        Ok(())
+    }
+
+    fn open_other_firewalls(&mut self, generation: u32) -> Result<(), Error> {
+        let state = (generation, LegacyFingerprint::read());
+        if self.open_at.as_ref() == Some(&state) || self.retry_at.is_some_and(|time| Instant::now() < time) {
+            return Ok(());
+        }
+        let mode = if self.open_at.is_some() || self.retry_at.is_some() { Mode::Repair } else { Mode::Replace };
+        let results = [
+            (Repair::AcceptRules, iptables::update(&self.config, mode)),
+            (Repair::FirewalldZone, firewalld::open(&self.config, &mut self.socket)),
+        ];
+        self.retry_at = Some(Instant::now() + RETRY_PAUSE);
+        for (repair, result) in results {
+            if result? {
+                self.report(repair);
+            }
+        }
+        self.retry_at = None;
+        self.open_at = Some(state);
+        Ok(())
+    }
+
+    fn report(&mut self, repair: Repair) {
+        if !self.repairs.contains(&repair) {
+            self.repairs.push(repair);
+        }
+    }
+}
+
+/// Checks that this process and this kernel can run the firewall. It loads `br_netfilter`, and changes no rule.
+///
+/// # Errors
+/// Says what is missing.
+pub fn check_prerequisites() -> Result<(), Error> {
+    nftables::generation(&mut open_socket()?).map_err(Error::io("reach nftables in the kernel"))?;
+    let config = Config {
+        table: "dunlin-check".to_owned(),
+        tunnel_device: "dunlin-tunnel".to_owned(),
+        bridge_prefix: "dunlin-bridge".to_owned(),
+        tunnel_port: 0,
+        mtu: 1280,
+    };
+    let contents = rules::build(&config, &sample_plan(), &mut NetworkNumbers::default());
+    Table::new(Family::Inet, &config.table).check(&contents)?;
+    load_bridge_netfilter()
+}
+
+/// Removes all rules of a node. Kernel settings stay, since the engine needs them too.
+///
+/// # Errors
+/// If the kernel or a program refuses. The other steps are still tried.
+pub fn remove(config: &Config) -> Result<(), Error> {
+    config.validate()?;
+    let mut socket = open_socket()?;
+    // The accept rules go first: without our table they would let everything from the tunnel in.
+    let results = [
+        iptables::update(config, Mode::Remove).map(drop),
+        firewalld::close(config, &mut socket),
+        Table::new(Family::Bridge, &config.table).delete(&mut socket),
+        Table::new(Family::Inet, &config.table).delete(&mut socket),
+    ];
+    results.into_iter().collect()
+}
+
+pub(crate) fn open_socket() -> Result<Socket, Error> {
+    Socket::netfilter().map_err(Error::io("open a netfilter socket"))
+}
+
+fn load_bridge_netfilter() -> Result<(), Error> {
+    let load = || Program::find("modprobe").is_some_and(|modprobe| modprobe.run(&["br_netfilter"], "").is_ok());
+    let is_loaded = sysctl::has_bridge_netfilter() || load() && sysctl::has_bridge_netfilter();
+    if is_loaded { Ok(()) } else { Err(Error::NoBridgeNetfilter) }
+}
+
+/// A plan whose rules the kernel checks and never loads.
+fn sample_plan() -> HostPlan {
+    let [containers, services] = [[192, 0, 2, 0], [198, 51, 100, 0]].map(|net| Ipv4Net::new_assert(net.into(), 24));
+    HostPlan {
+        pools: Pools { containers, services },
+        address: None,
+        subnets: Vec::new(),
+        peers: Vec::new(),
+        networks: [].into(),
+        internal: [].into(),
+        virtual_addresses: [].into(),
+        live: [].into(),
+    }
+}

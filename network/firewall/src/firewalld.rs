@@ -1,0 +1,49 @@
+//! Opens firewalld for the tunnel. The engine does that for the bridges.
+//!
+//! The tunnel's device joins the zone `trusted`, and its port opens in the default zone. Both changes are made at run
+//! time only, so no file of firewalld mentions us.
+
+use crate::netlink::Socket;
+use crate::netlink::nftables::Family;
+use crate::program::Program;
+use crate::table::Table;
+use crate::{Config, Error};
+
+/// Makes the changes that firewalld's rules lack. Returns true if there were any.
+pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> {
+    let Some((command, present)) = inspect(config, socket)? else { return Ok(false) };
+    if !present.has_device {
+        command.run(&["--zone=trusted", &format!("--change-interface={}", config.tunnel_device)], "")?;
+    }
+    if !present.has_port {
+        command.run(&[&format!("--add-port={}/udp", config.tunnel_port)], "")?;
+    }
+    Ok(!present.has_device || !present.has_port)
+}
+
+/// Takes our changes back.
+pub(crate) fn close(config: &Config, socket: &mut Socket) -> Result<(), Error> {
+    let Some((command, present)) = inspect(config, socket)? else { return Ok(()) };
+    if present.has_device {
+        command.run(&[&format!("--remove-interface={}", config.tunnel_device)], "")?;
+    }
+    if present.has_port {
+        command.run(&[&format!("--remove-port={}/udp", config.tunnel_port)], "")?;
+    }
+    Ok(())
+}
+
+struct Openings {
+    has_device: bool,
+    has_port: bool,
+}
+
+/// Reads firewalld's table, which is much cheaper than running `firewall-cmd`. Returns none if firewalld is not in use.
+fn inspect(config: &Config, socket: &mut Socket) -> Result<Option<(Program, Openings)>, Error> {
+    let is_running = Table::new(Family::Inet, "firewalld").handle(socket)?.is_some();
+    let Some(command) = is_running.then(|| Program::find("firewall-cmd")).flatten() else { return Ok(None) };
+    let rules = Program::nft()?.run(&["--terse", "list", "table", "inet", "firewalld"], "")?;
+    let has_device = rules.contains(&format!("\"{}\"", config.tunnel_device));
+    let has_port = rules.contains(&format!("udp dport {} ", config.tunnel_port));
+    Ok(Some((command, Openings { has_device, has_port })))
+}

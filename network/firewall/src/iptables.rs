@@ -1,0 +1,163 @@
+//! Accept rules in the iptables chains of the engine and of ufw.
+//!
+//! A packet must pass every table, so our own table cannot accept what another one drops. These rules let our traffic
+//! through the `filter` table. They open nothing that our own table has refused.
+
+use std::fs;
+use std::os::fd::AsRawFd as _;
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+
+use crate::program::Program;
+use crate::rules::PERMITTED_MARK;
+use crate::{Config, Error};
+
+/// The engine keeps the rules of this chain, and puts it before its own.
+const DOCKER_USER: &str = "DOCKER-USER";
+
+/// One of the four rule sets that iptables programs manage. A host may use several at once.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backend {
+    pub(crate) is_ipv6: bool,
+    pub(crate) is_legacy: bool,
+    /// The names of the programs that print and change rules, the most specific pair first.
+    programs: &'static [(&'static str, &'static str)],
+}
+
+pub(crate) const BACKENDS: [Backend; 4] = [
+    Backend {
+        is_ipv6: false,
+        is_legacy: false,
+        programs: &[("iptables-nft-save", "iptables-nft-restore"), ("iptables-save", "iptables-restore")],
+    },
+    Backend {
+        is_ipv6: true,
+        is_legacy: false,
+        programs: &[("ip6tables-nft-save", "ip6tables-nft-restore"), ("ip6tables-save", "ip6tables-restore")],
+    },
+    Backend { is_ipv6: false, is_legacy: true, programs: &[("iptables-legacy-save", "iptables-legacy-restore")] },
+    Backend { is_ipv6: true, is_legacy: true, programs: &[("ip6tables-legacy-save", "ip6tables-legacy-restore")] },
+];
+
+impl Backend {
+    /// The programs that print and change its rules; none if they are missing, or if running them would create a table.
+    pub(crate) fn find_programs(self) -> Option<(Program, Program)> {
+        if self.is_legacy && !self.has_legacy_table() {
+            return None;
+        }
+        self.programs.iter().find_map(|(save, restore)| Program::find(save).zip(Program::find(restore)))
+    }
+
+    fn has_legacy_table(self) -> bool {
+        let file = if self.is_ipv6 { "ip6_tables_names" } else { "ip_tables_names" };
+        let names = fs::read_to_string(format!("/proc/thread-self/net/{file}"));
+        names.is_ok_and(|names| names.lines().any(|name| name == "filter"))
+    }
+
+    /// The kernel's summary of a legacy `filter` table: where its chains start, its number of rules, its size.
+    fn legacy_summary(self) -> Option<Summary> {
+        /// `IPT_SO_GET_INFO` and `IP6T_SO_GET_INFO`.
+        const GET_INFO: i32 = 64;
+        if !self.is_legacy || !self.has_legacy_table() {
+            return None;
+        }
+        let (family, level) =
+            if self.is_ipv6 { (AddressFamily::Inet6, libc::SOL_IPV6) } else { (AddressFamily::Inet, libc::SOL_IP) };
+        let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, SockProtocol::Udp).ok()?;
+        let mut summary: Summary = [0; _];
+        summary[..6].copy_from_slice(b"filter");
+        let mut length = summary.len() as libc::socklen_t;
+        let buffer = summary.as_mut_ptr().cast();
+        // SAFETY: the kernel writes at most `length` bytes to `summary`, and both outlive the call.
+        let result = unsafe { libc::getsockopt(socket.as_raw_fd(), level, GET_INFO, buffer, &raw mut length) };
+        (result == 0).then_some(summary)
+    }
+
+    /// The rules that we need, each with its chain. `listing` is the present `filter` table without our rules.
+    fn wanted_rules(self, config: &Config, listing: &[&str]) -> Vec<(&'static str, String)> {
+        let has_line = |start: String| listing.iter().any(|line| line.starts_with(&start));
+        // We would not notice a new policy in a legacy table, so its chains always get our rules.
+        let may_drop = |chain| self.is_legacy || has_line(format!(":{chain} DROP")) || has_line(format!("-A {chain} "));
+        let Config { tunnel_device: tunnel, bridge_prefix: bridges, tunnel_port: port, .. } = config;
+        let mut wanted = Vec::new();
+        if may_drop("INPUT") {
+            wanted.push(("INPUT", format!("-p udp -m udp --dport {port}")));
+        }
+        if may_drop("INPUT") && !self.is_ipv6 {
+            wanted.push(("INPUT", format!("-i {tunnel}")));
+            wanted.push(("INPUT", format!("-i {bridges}+ -m mark --mark {PERMITTED_MARK:#x}/{PERMITTED_MARK:#x}")));
+        }
+        if may_drop("FORWARD") && !self.is_ipv6 {
+            let chain = if has_line(format!("-A FORWARD -j {DOCKER_USER}")) { DOCKER_USER } else { "FORWARD" };
+            let matches = [
+                format!("-i {tunnel} -o {bridges}+"),
+                format!("-i {bridges}+ -o {tunnel}"),
+                format!("-i {bridges}+ -o {bridges}+"),
+                // The engine drops traffic between its networks, even to a published port.
+                format!("-i {bridges}+ -m conntrack --ctstate DNAT"),
+                format!("-o {bridges}+ -m conntrack --ctstate RELATED,ESTABLISHED"),
+            ];
+            wanted.extend(matches.map(|matches| (chain, matches)));
+        }
+        wanted
+    }
+
+    /// Replaces our rules in one transaction if the mode asks for it. Returns true if rules were missing.
+    fn update(self, config: &Config, mode: Mode) -> Result<bool, Error> {
+        let Some((save, restore)) = self.find_programs() else { return Ok(false) };
+        let listing = match save.run(&["-t", "filter"], "") {
+            Ok(listing) => listing,
+            // iptables-nft refuses a table that holds native nftables rules. Such a table is not ours to change.
+            Err(_) if !self.is_legacy => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        let is_ours = |line: &&str| line.split(' ').any(|word| word.trim_matches('"') == config.table);
+        let (ours, others): (Vec<&str>, Vec<&str>) = listing.lines().partition(is_ours);
+        let ours: Vec<&str> = ours.iter().filter_map(|line| line.strip_prefix("-A ")).collect();
+        let wanted = if mode == Mode::Remove { Vec::new() } else { self.wanted_rules(config, &others) };
+        // Versions of iptables print one rule in different ways, so we compare only the number of rules in each chain.
+        let is_complete = |chain: &str| {
+            let present = ours.iter().filter(|rule| rule.split(' ').next() == Some(chain));
+            present.count() == wanted.iter().filter(|(other, _)| *other == chain).count()
+        };
+        let is_missing = wanted.iter().any(|(chain, _)| !is_complete(chain));
+        if !is_missing && ours.len() == wanted.len() && (mode == Mode::Repair || ours.is_empty()) {
+            return Ok(false);
+        }
+        let mut script = vec!["*filter".to_owned()];
+        script.extend(ours.iter().map(|rule| format!("-D {rule}")));
+        let insert = |(chain, matches)| format!("-I {chain} {matches} -m comment --comment {} -j ACCEPT", config.table);
+        script.extend(wanted.into_iter().rev().map(insert));
+        restore.run(&["--noflush", "--wait", "2"], &(script.join("\n") + "\nCOMMIT\n"))?;
+        Ok(is_missing)
+    }
+}
+
+/// What [`update`] does with our rules.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    /// Writes them anew: those of an earlier run may name another port.
+    Replace,
+    /// Writes them only if some are missing.
+    Repair,
+    Remove,
+}
+
+/// Updates our rules in all backends. Returns true if rules were missing.
+pub(crate) fn update(config: &Config, mode: Mode) -> Result<bool, Error> {
+    let results = BACKENDS.map(|backend| backend.update(config, mode));
+    results.into_iter().try_fold(false, |any, result| Ok(any | result?))
+}
+
+/// The bytes of `struct ipt_getinfo`.
+type Summary = [u8; 84];
+
+/// Differs after rules were added to or deleted from a legacy table. The generation of nftables does not cover these.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct LegacyFingerprint([Option<Summary>; BACKENDS.len()]);
+
+impl LegacyFingerprint {
+    pub(crate) fn read() -> Self {
+        Self(BACKENDS.map(Backend::legacy_summary))
+    }
+}

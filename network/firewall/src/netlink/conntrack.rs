@@ -1,0 +1,81 @@
+//! Lists and deletes entries of the kernel's connection tracking.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use super::{Attributes, NESTED, Socket, attribute};
+
+const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8;
+const GET: u16 = SUBSYSTEM | 1;
+const DELETE: u16 = SUBSYSTEM | 2;
+const HEADER: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
+
+// Attributes of an entry, from linux/netfilter/nfnetlink_conntrack.h.
+const ORIGINAL_TUPLE: u16 = 1;
+const REPLY_TUPLE: u16 = 2;
+const ID: u16 = 12;
+const ZONE: u16 = 18;
+// Attributes of a tuple.
+const ADDRESSES: u16 = 1;
+const TRANSPORT: u16 = 2;
+// Attributes of its addresses.
+const SOURCE: u16 = 1;
+const DESTINATION: u16 = 2;
+// Attributes of its transport.
+const PROTOCOL: u16 = 1;
+const DESTINATION_PORT: u16 = 3;
+
+/// A tracked IPv4 connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flow {
+    /// The IP protocol number.
+    pub(crate) protocol: i32,
+    /// The sender of the first packet.
+    pub(crate) client: Ipv4Addr,
+    /// The address that the client sends to.
+    pub(crate) target: Ipv4Addr,
+    /// The port that the client sends to; none for ICMP.
+    pub(crate) port: Option<u16>,
+    /// The address that gets the packets. It differs from `target` if that is translated.
+    pub(crate) server: Ipv4Addr,
+}
+
+/// Deletes the entries that `is_stale` selects.
+pub(crate) fn delete_flows(socket: &mut Socket, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
+    let mut requests = Vec::new();
+    socket.dump(GET, &HEADER, |body| {
+        let entry = Attributes::after(HEADER.len(), body);
+        if parse(entry).is_some_and(|flow| is_stale(&flow)) {
+            requests.extend(delete_request(entry));
+        }
+    })?;
+    for request in requests {
+        match socket.request(DELETE, &request) {
+            // An entry may expire between the dump and the request.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn parse(entry: Attributes<'_>) -> Option<Flow> {
+    let original = entry.get(ORIGINAL_TUPLE)?;
+    let (addresses, transport) = (original.get(ADDRESSES)?, original.get(TRANSPORT)?);
+    Some(Flow {
+        protocol: u8::from_be_bytes(transport.bytes(PROTOCOL)?).into(),
+        client: addresses.address(SOURCE)?,
+        target: addresses.address(DESTINATION)?,
+        port: transport.bytes(DESTINATION_PORT).map(u16::from_be_bytes),
+        server: entry.get(REPLY_TUPLE)?.get(ADDRESSES)?.address(SOURCE)?,
+    })
+}
+
+/// The request that deletes this entry. It must have a tuple: without one the kernel deletes all entries.
+fn delete_request(entry: Attributes<'_>) -> Option<Vec<u8>> {
+    let mut request = [HEADER.to_vec(), attribute(ORIGINAL_TUPLE | NESTED, entry.get(ORIGINAL_TUPLE)?.0)].concat();
+    for kind in [ID, ZONE] {
+        request.extend(entry.get(kind).map(|value| attribute(kind, value.0)).unwrap_or_default());
+    }
+    Some(request)
+}

@@ -1,0 +1,64 @@
+//! Asks nftables whether anything has changed. This costs microseconds, where running `nft` costs milliseconds.
+
+use std::io;
+
+use super::{Attributes, Socket, attribute};
+
+const SUBSYSTEM: u16 = (libc::NFNL_SUBSYS_NFTABLES as u16) << 8;
+const GET_TABLE: u16 = SUBSYSTEM | libc::NFT_MSG_GETTABLE as u16;
+const GET_RULE: u16 = SUBSYSTEM | libc::NFT_MSG_GETRULE as u16;
+const GET_GENERATION: u16 = SUBSYSTEM | libc::NFT_MSG_GETGEN as u16;
+const HEADER_LENGTH: usize = 4;
+const GENERATION_ID: u16 = 1;
+/// The attribute that names the table, in messages about tables and about rules.
+const TABLE_NAME: u16 = 1;
+const TABLE_HANDLE: u16 = 4;
+
+/// The kind of packets that a table sees.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Family {
+    Inet,
+    Bridge,
+}
+
+impl Family {
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Inet => "inet",
+            Self::Bridge => "bridge",
+        }
+    }
+}
+
+/// A number that grows by one with each transaction of any program, `iptables-nft` included.
+pub(crate) fn generation(socket: &mut Socket) -> io::Result<u32> {
+    let answer = socket.request(GET_GENERATION, &[0; HEADER_LENGTH])?;
+    let id = Attributes::after(HEADER_LENGTH, &answer).bytes(GENERATION_ID);
+    id.map(u32::from_be_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+/// The handle of a table, if it exists. A table that is deleted and made again has a new handle.
+pub(crate) fn table_handle(socket: &mut Socket, family: Family, table: &str) -> io::Result<Option<u64>> {
+    match socket.request(GET_TABLE, &select(family, table)) {
+        Ok(answer) => {
+            Ok(Some(Attributes::after(HEADER_LENGTH, &answer).bytes(TABLE_HANDLE).map_or(0, u64::from_be_bytes)))
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The number of rules in a table; none if a transaction disturbed the count.
+pub(crate) fn count_rules(socket: &mut Socket, family: Family, table: &str) -> io::Result<Option<usize>> {
+    let mut count = 0;
+    let is_consistent = socket.dump(GET_RULE, &select(family, table), |_| count += 1)?;
+    Ok(is_consistent.then_some(count))
+}
+
+fn select(family: Family, table: &str) -> Vec<u8> {
+    let family = match family {
+        Family::Inet => libc::NFPROTO_INET,
+        Family::Bridge => libc::NFPROTO_BRIDGE,
+    };
+    [vec![family as u8, 0, 0, 0], attribute(TABLE_NAME, format!("{table}\0").as_bytes())].concat()
+}

@@ -1,0 +1,104 @@
+//! Asks the kernel about devices, addresses and routes, and sets hairpin mode on bridge ports.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd as _;
+
+use nix::errno::Errno;
+use nix::sys::socket::SockProtocol;
+
+use super::{Attributes, NESTED, Socket, attribute, bytes_at};
+
+const LINK_HEADER_LENGTH: usize = 16;
+const ADDRESS_HEADER_LENGTH: usize = 8;
+const ROUTE_HEADER_LENGTH: usize = 12;
+/// `IFLA_BRPORT_MODE`: the port sends a frame back to where it came from, if its destination is there.
+const HAIRPIN_MODE: u16 = 4;
+/// `IFA_TARGET_NETNSID`: the network namespace whose addresses are dumped.
+const TARGET_NAMESPACE: u16 = 10;
+
+/// A network device.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    /// The index of the bridge whose port it is.
+    pub(crate) bridge: Option<u32>,
+    pub(crate) has_hairpin: bool,
+    /// The other end of a veth pair, if that is in another network namespace.
+    pub(crate) peer: Option<LinkPeer>,
+}
+
+/// A device in another network namespace.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkPeer {
+    namespace: i32,
+    index: u32,
+}
+
+/// Opens a socket for the requests of this module.
+pub(crate) fn open() -> io::Result<Socket> {
+    let socket = Socket::open(SockProtocol::NetlinkRoute, 0)?;
+    // Without strict checking the kernel ignores `TARGET_NAMESPACE`, and dumps the host's addresses.
+    let (on, level, option) = (1_i32, libc::SOL_NETLINK, libc::NETLINK_GET_STRICT_CHK);
+    // SAFETY: the pointer and the length describe `on`, which outlives the call.
+    let result = unsafe { libc::setsockopt(socket.descriptor.as_raw_fd(), level, option, (&raw const on).cast(), 4) };
+    Errno::result(result)?;
+    Ok(socket)
+}
+
+/// Opens a socket that is notified whenever a device appears, changes or goes.
+pub(crate) fn watch_links() -> io::Result<Socket> {
+    Socket::open(SockProtocol::NetlinkRoute, libc::RTMGRP_LINK as u32)
+}
+
+/// All devices; none if they changed while they were listed.
+pub(crate) fn links(socket: &mut Socket) -> io::Result<Option<Vec<Link>>> {
+    let mut links = Vec::new();
+    let is_consistent =
+        socket.dump(libc::RTM_GETLINK, &[0; LINK_HEADER_LENGTH], |body| links.extend(parse_link(body)))?;
+    Ok(is_consistent.then_some(links))
+}
+
+fn parse_link(body: &[u8]) -> Option<Link> {
+    let link = Attributes::after(LINK_HEADER_LENGTH, body);
+    let port = link.get(libc::IFLA_LINKINFO).and_then(|info| info.get(libc::IFLA_INFO_SLAVE_DATA));
+    let peer = link.bytes(libc::IFLA_LINK_NETNSID).zip(link.bytes(libc::IFLA_LINK));
+    Some(Link {
+        index: u32::from_ne_bytes(bytes_at(body, 4)?),
+        name: link.text(libc::IFLA_IFNAME)?.to_owned(),
+        bridge: link.bytes(libc::IFLA_MASTER).map(u32::from_ne_bytes),
+        has_hairpin: port.and_then(|port| port.bytes(HAIRPIN_MODE)) == Some([1]),
+        peer: peer.map(|(namespace, index)| LinkPeer {
+            namespace: i32::from_ne_bytes(namespace),
+            index: u32::from_ne_bytes(index),
+        }),
+    })
+}
+
+pub(crate) fn enable_hairpin(socket: &mut Socket, port: u32) -> io::Result<()> {
+    let settings = attribute(libc::IFLA_PROTINFO | NESTED, &attribute(HAIRPIN_MODE, &[1]));
+    let request = [&[libc::AF_BRIDGE as u8, 0, 0, 0][..], &port.to_ne_bytes(), &[0; 8], &settings].concat();
+    socket.request(libc::RTM_SETLINK, &request).map(drop)
+}
+
+/// The first IPv4 address of a device in another network namespace.
+pub(crate) fn peer_address(socket: &mut Socket, peer: LinkPeer) -> io::Result<Option<Ipv4Addr>> {
+    let namespace = attribute(TARGET_NAMESPACE, &peer.namespace.to_ne_bytes());
+    let request = [&[libc::AF_INET as u8, 0, 0, 0][..], &peer.index.to_ne_bytes(), &namespace].concat();
+    let mut first = None;
+    socket.dump(libc::RTM_GETADDR, &request, |body| {
+        first = first.or_else(|| Attributes::after(ADDRESS_HEADER_LENGTH, body).address(libc::IFA_LOCAL));
+    })?;
+    Ok(first)
+}
+
+/// The index of the device through which the host reaches `destination`, and the address that it sends from.
+pub(crate) fn route_to(socket: &mut Socket, destination: Ipv4Addr) -> Option<(u32, Ipv4Addr)> {
+    let mut request = vec![libc::AF_INET as u8, 32];
+    request.resize(ROUTE_HEADER_LENGTH, 0);
+    request.extend(attribute(libc::RTA_DST, &destination.octets()));
+    let answer = socket.request(libc::RTM_GETROUTE, &request).ok()?;
+    let route = Attributes::after(ROUTE_HEADER_LENGTH, &answer);
+    Some((u32::from_ne_bytes(route.bytes(libc::RTA_OIF)?), route.address(libc::RTA_PREFSRC)?))
+}

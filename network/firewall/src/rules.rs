@@ -1,0 +1,304 @@
+//! The nftables rules for a plan. `docs/src/design/network.md` explains the way of a packet through them.
+//!
+//! Addresses stand in sets, so a container that comes or goes changes a few elements and at most its service's chain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use dunlin_gossip::model::NetworkName;
+use dunlin_network::{Backends, HostPlan, Network, gateway};
+
+use crate::Config;
+use crate::config::is_plain;
+use crate::table::Contents;
+
+/// The bit of the packet mark that tells our iptables rule that a container may send this packet to its host.
+pub(crate) const PERMITTED_MARK: u32 = 0x2000;
+/// The length of the IPv4 and TCP headers.
+const HEADERS_LENGTH: u16 = 40;
+const ADDRESS_SET: &str = "type ipv4_addr";
+
+// Our chains come just before those of iptables, which have the priorities -100, 0 and 100.
+const NAT_PREROUTING: &str = "type nat hook prerouting priority -105";
+const NAT_OUTPUT: &str = "type nat hook output priority -105";
+const NAT_POSTROUTING: &str = "type nat hook postrouting priority 95";
+const FILTER_FORWARD: &str = "type filter hook forward priority -5";
+const FILTER_INPUT: &str = "type filter hook input priority -5";
+const FILTER_OUTPUT: &str = "type filter hook output priority -5";
+const FILTER_POSTROUTING: &str = "type filter hook postrouting priority -5";
+
+/// Numbers the networks. Sets and chains bear these numbers, since a network's name is a user's text.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkNumbers {
+    numbers: BTreeMap<NetworkName, u64>,
+    last: u64,
+}
+
+impl NetworkNumbers {
+    fn number(&mut self, name: &NetworkName) -> u64 {
+        *self.numbers.entry(name.clone()).or_insert_with(|| {
+            self.last += 1;
+            self.last
+        })
+    }
+}
+
+/// The contents of the `inet` table for a plan.
+pub(crate) fn build(config: &Config, plan: &HostPlan, numbers: &mut NetworkNumbers) -> Contents {
+    numbers.numbers.retain(|name, _| plan.networks.contains_key(name));
+    let mut subnets: Vec<String> = plan.subnets.iter().map(ToString::to_string).collect();
+    if subnets.is_empty() {
+        // nft has no empty list. No packet is forwarded from or to this address.
+        subnets.push("0.0.0.0/32".to_owned());
+    }
+    let mut builder = Builder {
+        plan,
+        bridges: format!("\"{}*\"", config.bridge_prefix),
+        tunnel: format!("\"{}\"", config.tunnel_device),
+        subnets: format!("{{ {} }}", subnets.join(", ")),
+        contents: Contents::default(),
+    };
+    builder.add_shared();
+    builder.add_networks(numbers);
+    builder.add_destination_nat();
+    builder.add_source_nat();
+    builder.add_forward(config.mtu.saturating_sub(HEADERS_LENGTH));
+    builder.add_input();
+    builder.add_output();
+    builder.contents
+}
+
+/// True if the address lies in a subnet of this host's bridges.
+pub(crate) fn is_local(plan: &HostPlan, address: Ipv4Addr) -> bool {
+    plan.subnets.iter().any(|subnet| subnet.contains(&address))
+}
+
+/// The pool addresses of this host and of its peers.
+pub(crate) fn host_addresses(plan: &HostPlan) -> BTreeSet<Ipv4Addr> {
+    plan.peers.iter().flat_map(|peer| &peer.subnets).chain(&plan.subnets).copied().map(gateway).collect()
+}
+
+/// True if a process or a host-network container of this host is a member of the network.
+fn has_host(plan: &HostPlan, network: &Network) -> bool {
+    plan.subnets.iter().any(|subnet| network.senders.contains(&gateway(*subnet)))
+}
+
+/// A list of rules, each written like the first argument of `format!`.
+macro_rules! rules {
+    ($($rule:literal),* $(,)?) => { vec![$(format!($rule)),*] };
+}
+
+struct Builder<'a> {
+    plan: &'a HostPlan,
+    /// The pattern for the names of our bridges.
+    bridges: String,
+    /// The name of the tunnel's device, in quotes.
+    tunnel: String,
+    /// The list of this host's subnets.
+    subnets: String,
+    contents: Contents,
+}
+
+impl Builder<'_> {
+    /// Adds the sets and chains that several hooks use.
+    fn add_shared(&mut self) {
+        let plan = self.plan;
+        let local = || plan.live.iter().filter(|address| is_local(plan, **address));
+        self.contents.add_set("hosts", ADDRESS_SET, host_addresses(plan));
+        self.contents.add_set("outbound", ADDRESS_SET, local().filter(|address| !plan.internal.contains(address)));
+        let pairs = local().map(|address| format!("{address} . {address}"));
+        self.contents.add_set("hairpin", "type ipv4_addr . ipv4_addr", pairs);
+        let dns_and_ping = rules![
+            "ip daddr @hosts udp dport 53 accept",
+            "ip daddr @hosts tcp dport 53 accept",
+            "ip daddr @hosts icmp type echo-request accept",
+        ];
+        self.contents.add_chain("accept_dns_and_ping", dns_and_ping);
+        let bridges = &self.bridges;
+        let refuse = rules![
+            // A reset for a packet that is merely outside of the TCP window would end a healthy connection.
+            "ct state invalid drop",
+            // The kernel sends a reset straight to the bridge port, without translating it back. ICMP is translated.
+            "iifname {bridges} ct status dnat reject",
+            "meta l4proto tcp reject with tcp reset",
+            "reject",
+        ];
+        self.contents.add_chain("refuse", refuse);
+    }
+
+    /// Adds each network's sets, the rule that accepts its members, and the rules for its fixed addresses.
+    fn add_networks(&mut self, numbers: &mut NetworkNumbers) {
+        // Each chain has a twin for the host's own packets, which may come from any of its addresses.
+        let [mut accept, mut translated, mut refused]: [(Vec<String>, Vec<String>); 3] = Default::default();
+        for (name, network) in &self.plan.networks {
+            let number = numbers.number(name);
+            let has_host = has_host(self.plan, network);
+            let add = |(for_containers, for_host): &mut (Vec<String>, Vec<String>), rule: String| {
+                for_containers.push(format!("ip saddr @senders_{number} {rule}"));
+                for_host.extend(has_host.then_some(rule));
+            };
+            self.contents.add_set(&format!("senders_{number}"), ADDRESS_SET, &network.senders);
+            self.contents.add_set(&format!("members_{number}"), ADDRESS_SET, &network.members);
+            let label: String = name.as_str().chars().map(|c| if is_plain(c) { c } else { '?' }).take(100).collect();
+            add(&mut accept, format!("ip daddr @members_{number} accept comment \"{label}\""));
+            for (address, backends) in &network.fixed_addresses {
+                if backends.addresses.is_empty() {
+                    add(&mut refused, format!("ip daddr {address} goto refuse"));
+                    continue;
+                }
+                let chain = chain_name(&format!("fixed_{number}"), *address);
+                self.contents.add_chain(&chain, translate(backends));
+                add(&mut translated, format!("ip daddr {address} goto {chain}"));
+            }
+        }
+        let chains = [("accept_members", accept), ("translate_fixed", translated), ("refuse_fixed", refused)];
+        for (name, (for_containers, for_host)) in chains {
+            self.contents.add_chain(name, for_containers);
+            self.contents.add_chain(&format!("{name}_for_host"), for_host);
+        }
+    }
+
+    /// Translates virtual addresses. One without a backend stays as it is, and the filter refuses it.
+    fn add_destination_nat(&mut self) {
+        let mut services = Vec::new();
+        for (address, backends) in self.plan.virtual_addresses.iter().filter(|(_, b)| !b.addresses.is_empty()) {
+            let chain = chain_name("service", *address);
+            self.contents.add_chain(&chain, translate(backends));
+            services.push(format!("{address} : goto {chain}"));
+        }
+        self.contents.add_set("services", "type ipv4_addr : verdict", services);
+        let bridges = &self.bridges;
+        let prerouting = rules!["iifname {bridges} ip daddr vmap @services", "iifname {bridges} jump translate_fixed"];
+        self.contents.add_base_chain("nat_prerouting", NAT_PREROUTING, prerouting);
+        let output = rules!["ip daddr vmap @services", "jump translate_fixed_for_host"];
+        self.contents.add_base_chain("nat_output", NAT_OUTPUT, output);
+    }
+
+    fn add_source_nat(&mut self) {
+        let Self { bridges, tunnel, subnets, .. } = self;
+        let pool = self.plan.pools.containers;
+        let mut postrouting = rules![
+            "ip saddr . ip daddr @hairpin masquerade",
+            // A translation to the same address keeps later masquerade rules of other programs away.
+            "oifname {tunnel} ip saddr {subnets} snat ip to ip saddr",
+            "oifname {bridges} ip saddr {pool} snat ip to ip saddr",
+            "oifname != \"lo\" ip saddr {subnets} ip daddr != {pool} masquerade",
+        ];
+        // The host chooses the source for a fixed address before the translation, and peers drop its LAN address.
+        postrouting.extend(self.plan.address.map(|own| format!("oifname {tunnel} snat ip to {own}")));
+        self.contents.add_base_chain("nat_postrouting", NAT_POSTROUTING, postrouting);
+        // While the tunnel's route is missing, the default route would carry its packets unencrypted.
+        let leaks = rules!["ip saddr {subnets} ip daddr {pool} oifname != {bridges} rt ip nexthop != {pool} drop"];
+        self.contents.add_base_chain("postrouting", FILTER_POSTROUTING, leaks);
+    }
+
+    fn add_forward(&mut self, segment_size: u16) {
+        let Self { bridges, tunnel, subnets, .. } = self;
+        let (pool, services) = (self.plan.pools.containers, self.plan.pools.services);
+        let forward = rules![
+            "oifname {tunnel} tcp flags & syn == syn tcp option maxseg size set {segment_size}",
+            "iifname {tunnel} tcp flags & syn == syn tcp option maxseg size set {segment_size}",
+            "ct state established,related accept",
+            "iifname {bridges} goto from_container",
+            "iifname {tunnel} goto from_tunnel",
+            "oifname {bridges} goto from_outside",
+            "oifname {tunnel} goto refuse",
+        ];
+        let from_container = rules![
+            "meta nfproto ipv6 drop",
+            "ct state invalid drop",
+            "ip saddr != {subnets} drop",
+            "jump accept_dns_and_ping",
+            "jump accept_members",
+            "jump refuse_fixed",
+            "ip saddr != @outbound goto refuse",
+            "ip daddr {services} goto refuse",
+            // The engine has translated a published port.
+            "ct status dnat ct original ip daddr != {services} accept",
+            "ip daddr {pool} goto refuse",
+            // Broadcast and multicast would reach the containers of all networks.
+            "oifname {bridges} drop",
+        ];
+        // The sender's host has decided. The tunnel is no way to the LAN or to a third host.
+        let from_tunnel = rules!["ct state invalid drop", "oifname {bridges} accept", "ct status dnat accept", "drop"];
+        let from_outside = rules![
+            "ct status dnat accept",
+            // A container of another agent on this machine: the route to its address leads back to its bridge.
+            "ip saddr {pool} fib saddr . iif oif exists accept",
+            "drop",
+        ];
+        self.contents.add_base_chain("forward", FILTER_FORWARD, forward);
+        self.contents.add_chain("from_container", from_container);
+        self.contents.add_chain("from_tunnel", from_tunnel);
+        self.contents.add_chain("from_outside", from_outside);
+    }
+
+    fn add_input(&mut self) {
+        let Self { bridges, tunnel, subnets, plan, .. } = self;
+        let (pool, other_bits) = (plan.pools.containers, !PERMITTED_MARK);
+        let input = rules![
+            "ct state established,related accept",
+            "iifname {bridges} goto container_to_host",
+            "iifname {tunnel} goto tunnel_to_host",
+            "iifname \"lo\" accept",
+            "ip daddr {subnets} ip daddr @hosts goto outside_to_host",
+        ];
+        // A container with a way out reaches its own host, as on any Docker network, unless another firewall objects.
+        let container_to_host = rules![
+            "meta nfproto ipv6 drop",
+            "ip saddr != {subnets} drop",
+            "meta mark set meta mark | {PERMITTED_MARK:#x}",
+            "jump accept_dns_and_ping",
+            "jump accept_members",
+            "meta mark set meta mark & {other_bits:#x}",
+            "ip saddr != @outbound goto refuse",
+        ];
+        let mut tunnel_to_host = rules!["meta nfproto ipv6 drop", "jump accept_dns_and_ping"];
+        let is_member = plan.networks.values().any(|network| has_host(plan, network));
+        tunnel_to_host.extend(is_member.then(|| format!("ip daddr {subnets} accept")));
+        tunnel_to_host.extend(rules!["goto refuse"]);
+        let outside_to_host = rules!["ip saddr {pool} fib saddr . iif oif exists accept", "drop"];
+        self.contents.add_base_chain("input", FILTER_INPUT, input);
+        self.contents.add_chain("container_to_host", container_to_host);
+        self.contents.add_chain("tunnel_to_host", tunnel_to_host);
+        self.contents.add_chain("outside_to_host", outside_to_host);
+    }
+
+    fn add_output(&mut self) {
+        let Self { tunnel, subnets, .. } = self;
+        let services = self.plan.pools.services;
+        let output = rules![
+            "ct state established,related accept",
+            "oifname {tunnel} goto from_host",
+            "ct status dnat ct original ip daddr {services} goto from_host",
+            "jump refuse_fixed_for_host",
+        ];
+        let from_host = rules![
+            "ip daddr {subnets} ct original ip daddr != {services} accept",
+            "jump accept_dns_and_ping",
+            "jump accept_members_for_host",
+            "goto refuse",
+        ];
+        self.contents.add_base_chain("output", FILTER_OUTPUT, output);
+        self.contents.add_chain("from_host", from_host);
+    }
+}
+
+fn chain_name(prefix: &str, address: Ipv4Addr) -> String {
+    format!("{prefix}_{}", address.to_string().replace('.', "_"))
+}
+
+/// The rules that send new connections to the backends in turn. There must be a backend.
+fn translate(backends: &Backends) -> Vec<String> {
+    let target = match backends.addresses.as_slice() {
+        [only] => only.to_string(),
+        all => {
+            let turns: Vec<_> = all.iter().enumerate().map(|(turn, address)| format!("{turn} : {address}")).collect();
+            format!("numgen inc mod {} map {{ {} }}", all.len(), turns.join(", "))
+        }
+    };
+    let aliases = backends.port_aliases.iter().map(|alias| {
+        format!("{} dport {} dnat ip to {target} : {}", alias.protocol.as_str(), alias.published, alias.target)
+    });
+    aliases.chain([format!("dnat ip to {target}")]).collect()
+}

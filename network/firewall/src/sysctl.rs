@@ -1,0 +1,92 @@
+//! The kernel settings that the network needs.
+
+use std::path::Path;
+use std::{fmt, fs, io};
+
+use crate::Config;
+
+/// The engine's default bridge. Containers of an earlier version answer through it from their pool address.
+const DEFAULT_BRIDGE: &str = "docker0";
+
+/// A kernel setting that the network needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sysctl {
+    /// The host forwards IPv4 packets.
+    Forwarding,
+    /// Packets between neighbours on a bridge pass the firewall.
+    BridgeNetfilter,
+    /// The reverse path filter of our devices is not strict.
+    LooseReversePath,
+}
+
+impl fmt::Display for Sysctl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Forwarding => "net.ipv4.ip_forward=1",
+            Self::BridgeNetfilter => "net.bridge.bridge-nf-call-iptables=1",
+            Self::LooseReversePath => "net.ipv4.conf.<device>.rp_filter=2",
+        })
+    }
+}
+
+/// A setting that has the wrong value.
+#[derive(Debug)]
+pub(crate) struct Correction {
+    pub(crate) sysctl: Sysctl,
+    path: String,
+    value: u32,
+}
+
+impl Correction {
+    pub(crate) fn write(&self) -> io::Result<()> {
+        fs::write(Path::new(ROOT).join(&self.path), self.value.to_string())
+    }
+}
+
+const ROOT: &str = "/proc/sys/net";
+const FORWARDING: &str = "ipv4/ip_forward";
+const BRIDGE_NETFILTER: &str = "bridge/bridge-nf-call-iptables";
+
+fn read(path: &str) -> Option<u32> {
+    fs::read_to_string(Path::new(ROOT).join(path)).ok()?.trim().parse().ok()
+}
+
+/// True if the kernel module `br_netfilter` is loaded.
+pub(crate) fn has_bridge_netfilter() -> bool {
+    read(BRIDGE_NETFILTER).is_some()
+}
+
+/// The seconds after which the kernel forgets an idle TCP connection.
+pub(crate) fn idle_timeout() -> Option<u32> {
+    read("netfilter/nf_conntrack_tcp_timeout_established")
+}
+
+/// The number of tracked connections, and its limit.
+pub(crate) fn tracked_connections() -> Option<(u32, u32)> {
+    read("netfilter/nf_conntrack_count").zip(read("netfilter/nf_conntrack_max"))
+}
+
+/// The settings that are wrong on a host with these bridges of ours.
+///
+/// A host without a bridge needs none. This also lets the engine turn on forwarding first: only then does it set the
+/// policy that keeps the host from becoming a router.
+pub(crate) fn find_corrections(config: &Config, bridges: &[String]) -> Vec<Correction> {
+    let mut corrections = Vec::new();
+    if bridges.is_empty() {
+        return corrections;
+    }
+    for (sysctl, path) in [(Sysctl::Forwarding, FORWARDING), (Sysctl::BridgeNetfilter, BRIDGE_NETFILTER)] {
+        if read(path) != Some(1) {
+            corrections.push(Correction { sysctl, path: path.to_owned(), value: 1 });
+        }
+    }
+    // The kernel uses the larger of the value for all devices and a device's own: 0 is off, 1 strict, 2 loose.
+    let for_all = read("ipv4/conf/all/rp_filter").unwrap_or(0);
+    for device in bridges.iter().map(String::as_str).chain([config.tunnel_device.as_str(), DEFAULT_BRIDGE]) {
+        let path = format!("ipv4/conf/{device}/rp_filter");
+        if read(&path).is_some_and(|own| own.max(for_all) == 1) {
+            corrections.push(Correction { sysctl: Sysctl::LooseReversePath, path, value: 2 });
+        }
+    }
+    corrections
+}

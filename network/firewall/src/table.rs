@@ -1,0 +1,227 @@
+//! An nftables table as data, and the transactions that bring the kernel's table to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::Error;
+use crate::netlink::Socket;
+use crate::netlink::nftables::{self, Family};
+use crate::program::Program;
+
+/// The contents of a table, in the syntax of `nft`.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(crate) struct Contents {
+    sets: BTreeMap<String, Set>,
+    chains: BTreeMap<String, Chain>,
+}
+
+/// A set or a map.
+#[derive(PartialEq, Eq, Debug)]
+struct Set {
+    /// The text between the braces of its declaration. It is the same in all contents that have a set of this name.
+    definition: &'static str,
+    elements: BTreeSet<String>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+struct Chain {
+    /// The type, hook and priority of a base chain. It is the same in all contents that have a chain of this name.
+    hook: Option<&'static str>,
+    rules: Vec<String>,
+}
+
+impl Contents {
+    /// Adds a set, or a map if the definition has a colon. The elements of a map are written `key : value`.
+    pub(crate) fn add_set<E: ToString>(
+        &mut self,
+        name: &str,
+        definition: &'static str,
+        elements: impl IntoIterator<Item = E>,
+    ) {
+        let elements = elements.into_iter().map(|element| element.to_string()).collect();
+        self.sets.insert(name.to_owned(), Set { definition, elements });
+    }
+
+    /// Adds a chain that other chains jump to.
+    pub(crate) fn add_chain(&mut self, name: &str, rules: Vec<String>) {
+        self.chains.insert(name.to_owned(), Chain { hook: None, rules });
+    }
+
+    /// Adds a chain that the kernel calls.
+    pub(crate) fn add_base_chain(&mut self, name: &str, hook: &'static str, rules: Vec<String>) {
+        self.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
+    }
+
+    fn rule_count(&self) -> usize {
+        self.chains.values().map(|chain| chain.rules.len()).sum()
+    }
+
+    /// The commands that turn `old` into `self`. They declare before they use, and delete after the last use.
+    fn commands_from(&self, old: &Self, table: &str) -> Vec<String> {
+        let mut commands = Vec::new();
+        for (name, set) in missing_from(&old.sets, &self.sets) {
+            commands.push(format!("add {} {table} {name} {{ {}; }}", set.keyword(), set.definition));
+        }
+        for (name, chain) in missing_from(&old.chains, &self.chains) {
+            let hook = chain.hook.map(|hook| format!(" {{ {hook}; }}")).unwrap_or_default();
+            commands.push(format!("add chain {table} {name}{hook}"));
+        }
+        for (name, _) in old.chains.iter().filter(|(name, chain)| self.chains.get(*name) != Some(chain)) {
+            commands.push(format!("flush chain {table} {name}"));
+        }
+        for (name, chain) in self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain)) {
+            commands.extend(chain.rules.iter().map(|rule| format!("add rule {table} {name} {rule}")));
+        }
+        let empty = BTreeSet::new();
+        for (name, set) in &self.sets {
+            let before = old.sets.get(name).map_or(&empty, |set| &set.elements);
+            let removed = before.difference(&set.elements).filter_map(|element| element.split(" : ").next());
+            let added = set.elements.difference(before).map(String::as_str);
+            for (verb, elements) in [("delete", removed.collect::<Vec<_>>()), ("add", added.collect())] {
+                if !elements.is_empty() {
+                    commands.push(format!("{verb} element {table} {name} {{ {} }}", elements.join(", ")));
+                }
+            }
+        }
+        for (name, set) in missing_from(&self.sets, &old.sets) {
+            commands.push(format!("delete {} {table} {name}", set.keyword()));
+        }
+        for (name, _) in missing_from(&self.chains, &old.chains) {
+            commands.push(format!("delete chain {table} {name}"));
+        }
+        commands
+    }
+}
+
+impl Set {
+    fn keyword(&self) -> &'static str {
+        if self.definition.contains(':') { "map" } else { "set" }
+    }
+}
+
+/// The entries of `all` whose names `some` lacks.
+fn missing_from<'a, T>(
+    some: &'a BTreeMap<String, T>,
+    all: &'a BTreeMap<String, T>,
+) -> impl Iterator<Item = (&'a String, &'a T)> {
+    all.iter().filter(|(name, _)| !some.contains_key(*name))
+}
+
+/// One of our tables in the kernel.
+#[derive(Debug)]
+pub(crate) struct Table {
+    family: Family,
+    name: String,
+    /// What the kernel has, and the table's handle there; none if that is unknown.
+    loaded: Option<(Contents, u64)>,
+    /// What the kernel has yet to get.
+    pending: Option<Contents>,
+}
+
+impl Table {
+    pub(crate) fn new(family: Family, name: &str) -> Self {
+        Self { family, name: name.to_owned(), loaded: None, pending: None }
+    }
+
+    /// Sets the contents for the next [`Self::load`].
+    pub(crate) fn stage(&mut self, contents: Contents) {
+        let is_loaded = self.loaded.as_ref().is_some_and(|(loaded, _)| *loaded == contents);
+        self.pending = (!is_loaded).then_some(contents);
+    }
+
+    pub(crate) const fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Returns true if another program has deleted, replaced or flushed the table. The next load then replaces it.
+    pub(crate) fn detect_damage(&mut self, socket: &mut Socket) -> Result<bool, Error> {
+        let Some((contents, handle)) = &self.loaded else { return Ok(false) };
+        let rules = nftables::count_rules(socket, self.family, &self.name).map_err(Error::io("list our rules"))?;
+        if self.handle(socket)? == Some(*handle) && rules.is_none_or(|count| count == contents.rule_count()) {
+            return Ok(false);
+        }
+        let loaded = self.loaded.take().map(|(contents, _)| contents);
+        self.pending = self.pending.take().or(loaded);
+        Ok(true)
+    }
+
+    /// Brings the pending contents into the kernel in one transaction. Returns false if nothing was pending.
+    pub(crate) fn load(&mut self, socket: &mut Socket) -> Result<bool, Error> {
+        let Some(contents) = &self.pending else { return Ok(false) };
+        let table = self.qualified_name();
+        // The difference fails if somebody has edited the table. The whole table is loaded then.
+        let updated = self.loaded.take().filter(|(old, _)| commit(&contents.commands_from(old, &table)).is_ok());
+        let handle = match updated {
+            Some((_, handle)) => handle,
+            None => {
+                commit(&self.replacement(contents))?;
+                self.handle(socket)?.unwrap_or_default()
+            }
+        };
+        self.loaded = self.pending.take().map(|contents| (contents, handle));
+        Ok(true)
+    }
+
+    /// Lets the kernel check whether it could load these contents. Changes nothing.
+    pub(crate) fn check(&self, contents: &Contents) -> Result<(), Error> {
+        Program::nft()?.run(&["--check", "--file", "-"], &(self.replacement(contents).join("\n") + "\n")).map(drop)
+    }
+
+    /// Deletes the table if it exists.
+    pub(crate) fn delete(&self, socket: &mut Socket) -> Result<(), Error> {
+        self.handle(socket)?.map_or(Ok(()), |_| commit(&[format!("delete table {}", self.qualified_name())]))
+    }
+
+    /// The table's handle in the kernel; none if the table does not exist.
+    pub(crate) fn handle(&self, socket: &mut Socket) -> Result<Option<u64>, Error> {
+        nftables::table_handle(socket, self.family, &self.name).map_err(Error::io("look for an nftables table"))
+    }
+
+    /// The commands that replace the table, whether or not it exists.
+    fn replacement(&self, contents: &Contents) -> Vec<String> {
+        let table = self.qualified_name();
+        let mut commands = ["add", "delete", "add"].map(|verb| format!("{verb} table {table}")).to_vec();
+        commands.extend(contents.commands_from(&Contents::default(), &table));
+        commands
+    }
+
+    fn qualified_name(&self) -> String {
+        format!("{} {}", self.family.as_str(), self.name)
+    }
+}
+
+/// Runs the commands as one transaction: packets see all of them or none.
+fn commit(commands: &[String]) -> Result<(), Error> {
+    Program::nft()?.run(&["--file", "-"], &(commands.join("\n") + "\n")).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn contents(services: &[(u8, &str)]) -> Contents {
+        let mut contents = Contents::default();
+        let elements = services.iter().map(|(id, _)| format!("10.0.0.{id} : goto s{id}"));
+        contents.add_set("services", "type ipv4_addr : verdict", elements);
+        for (id, rule) in services {
+            contents.add_chain(&format!("s{id}"), vec![(*rule).to_owned()]);
+        }
+        contents
+    }
+
+    #[test]
+    fn difference_touches_only_what_changed() {
+        let old = contents(&[(1, "accept"), (2, "accept"), (3, "accept")]);
+        let new = contents(&[(1, "accept"), (2, "drop"), (4, "accept")]);
+        let expected = [
+            "add chain inet t s4",
+            "flush chain inet t s2",
+            "flush chain inet t s3",
+            "add rule inet t s2 drop",
+            "add rule inet t s4 accept",
+            "delete element inet t services { 10.0.0.3 }",
+            "add element inet t services { 10.0.0.4 : goto s4 }",
+            "delete chain inet t s3",
+        ];
+        assert_eq!(new.commands_from(&old, "inet t"), expected);
+    }
+}

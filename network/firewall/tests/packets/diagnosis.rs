@@ -1,0 +1,107 @@
+//! What `diagnose` names, beside what real packets do.
+
+use dunlin_firewall::{Culprit, Finding, Sysctl, Traffic};
+
+use crate::namespace::{SILENCE, exchange_udp, receive};
+
+fn blocked(traffic: Traffic, table: &str, chain: &str, rule: Option<&str>) -> Finding {
+    Finding::Blocked { traffic, by: Culprit { table: table.into(), chain: chain.into(), rule: rule.map(Into::into) } }
+}
+
+#[test]
+fn healthy_host_with_an_engine_and_a_closed_input_chain_has_no_findings() {
+    for iptables in ["iptables-nft", "iptables-legacy"] {
+        let mut lab = lab!();
+        lab.one.add_engine_rules(iptables);
+        lab.one.net.run(&format!("{iptables} -P INPUT DROP"));
+        lab.apply();
+        assert_eq!(lab.one.diagnose(), [], "{iptables}");
+    }
+}
+
+#[test]
+fn iptables_rule_that_drops_is_named() {
+    for (iptables, name) in [("iptables-nft", "iptables"), ("iptables-legacy", "iptables-legacy")] {
+        let mut lab = lab!();
+        let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+        lab.one.add_engine_rules(iptables);
+        lab.apply();
+        // Engine 28 writes the first rule for a network that lacks `nat-unprotected`.
+        lab.one.net.run(&format!(
+            "{iptables} -t raw -A PREROUTING -d 10.200.1.2 ! -i dlb0 -j DROP
+             {iptables} -I INPUT -p udp -m multiport --dports 7000:8000,9 -m comment --comment 'no -j ACCEPT' -j DROP
+             {iptables} -I INPUT -p udp --sport 99 -j DROP"
+        ));
+        let _listener = server.listen(80);
+        assert!(client.is_dropped("10.200.1.2:80"));
+        let port_rule = "-p udp -m multiport --dports 7000:8000,9 -m comment --comment \"no -j ACCEPT\" -j DROP";
+        let expected = [
+            blocked(Traffic::TunnelPort(7401), &format!("{name} filter"), "INPUT", Some(port_rule)),
+            blocked(
+                Traffic::FromTunnel,
+                &format!("{name} raw"),
+                "PREROUTING",
+                Some("-d 10.200.1.2/32 ! -i dlb0 -j DROP"),
+            ),
+        ];
+        assert_eq!(lab.one.diagnose(), expected);
+    }
+}
+
+#[test]
+fn nftables_policy_and_rule_are_named_until_they_let_the_traffic_pass() {
+    let mut lab = lab!();
+    let container = lab.container("10.200.1.2", &["a"]);
+    lab.apply();
+    let host = &lab.one.net;
+    host.run(
+        r#"nft --file - <<END
+table inet filter {
+    set ports { type inet_service; elements = { 123 }; }
+    chain lan { tcp dport { 22, 7401 } accept; ip saddr 192.0.2.0/24 udp dport @ports accept; }
+    chain input {
+        type filter hook input priority 0; policy drop;
+        ct state vmap { established : accept, related : accept, invalid : drop }
+        iifname vmap { "lo" : accept, "eth0" : jump lan }
+        ip6 saddr fe80::/10 accept
+        icmp type echo-request limit rate 5/second accept
+    }
+    chain forward { type filter hook forward priority 0; iifname "dlb*" accept; reject with icmpx admin-prohibited; }
+}
+END"#,
+    );
+    let table = "nft inet filter";
+    let expected = [
+        blocked(Traffic::TunnelPort(7401), table, "input", None),
+        blocked(Traffic::DnsFromContainers, table, "input", None),
+        blocked(Traffic::DnsFromTunnel, table, "input", None),
+        blocked(Traffic::FromTunnel, table, "forward", Some("reject with icmpx admin-prohibited")),
+    ];
+    assert_eq!(lab.one.diagnose(), expected);
+    let (client, server) = (container.connect_udp("10.200.1.1:53"), host.bind_udp("10.200.1.1:53"));
+    client.send(b"x").unwrap();
+    assert!(receive(&server, SILENCE).is_err());
+
+    host.run(
+        r#"nft 'add element inet filter ports { 7401 }; add rule inet filter input iifname "dl*" accept'
+           nft 'insert rule inet filter forward iifname "dlt" accept'"#,
+    );
+    assert_eq!(lab.one.diagnose(), []);
+    exchange_udp(&client, &server);
+}
+
+#[test]
+fn missing_table_and_wrong_kernel_settings_are_named() {
+    let mut lab = lab!();
+    lab.apply();
+    lab.one.net.run(
+        "nft flush ruleset; cd /proc/sys/net; echo 0 > bridge/bridge-nf-call-iptables
+         echo 900 > netfilter/nf_conntrack_tcp_timeout_established",
+    );
+    let expected = [
+        Finding::TableMissing,
+        Finding::WrongSysctl(Sysctl::BridgeNetfilter),
+        Finding::ShortIdleTimeout { seconds: 900 },
+    ];
+    assert_eq!(lab.one.diagnose(), expected);
+}

@@ -1,0 +1,262 @@
+//! Who reaches whom.
+
+use dunlin_firewall::Firewall;
+use nix::sys::socket::{getsockopt, sockopt};
+
+use crate::lab::ip;
+use crate::namespace::{Namespace, PATIENCE, SILENCE, exchange_udp, is_unreachable, receive};
+
+#[test]
+fn members_reach_each_other_and_are_seen_with_their_own_address() {
+    let mut lab = lab!();
+    let client = lab.container("10.200.1.2", &["shop"]);
+    let servers = ["10.200.1.3", "10.200.2.2"].map(|address| (address, lab.container(address, &["shop"])));
+    lab.one.net.run("iptables-nft -t nat -A POSTROUTING -j MASQUERADE");
+    lab.apply();
+    for (address, server) in servers {
+        let target = format!("{address}:5432");
+        assert_eq!(client.open(&target, &server.listen(5432)).seen_as, ip("10.200.1.2"));
+        assert_eq!(exchange_udp(&client.connect_udp(&target), &server.bind_udp(&target)), ip("10.200.1.2"));
+        assert!(client.pings(address));
+    }
+}
+
+#[test]
+fn containers_of_other_networks_are_refused_on_the_same_bridge_and_on_other_hosts() {
+    let mut lab = lab!();
+    let web = lab.container("10.200.1.2", &["front"]);
+    let app = lab.container("10.200.1.3", &["front", "back"]);
+    let servers = ["10.200.1.4", "10.200.2.2"].map(|address| (address, lab.container(address, &["back"])));
+    lab.apply();
+    for (address, server) in servers {
+        let target = format!("{address}:5432");
+        let (listener, _socket) = (server.listen(5432), server.bind_udp(&target));
+        app.open(&target, &listener);
+        assert!(web.is_refused(&target), "{target}");
+        assert!(is_unreachable(&web.connect_udp(&target)), "{target}");
+    }
+}
+
+#[test]
+fn broadcast_does_not_reach_a_neighbour_of_another_network() {
+    let mut lab = lab!();
+    let (sender, neighbour) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    lab.apply();
+    let (socket, listener) = (sender.bind_udp("0.0.0.0:0"), neighbour.bind_udp("0.0.0.0:9000"));
+    socket.set_broadcast(true).unwrap();
+    for target in ["255.255.255.255:9000", "10.200.1.255:9000"] {
+        socket.send_to(b"x", target).unwrap();
+    }
+    assert!(receive(&listener, SILENCE).is_err());
+}
+
+#[test]
+fn network_names_cannot_change_the_rules() {
+    let mut lab = lab!();
+    let name = format!("a\" ; flush ruleset ;\n{{ $x ü{}", "y".repeat(300));
+    let (client, server) = (lab.container("10.200.1.2", &[&name]), lab.container("10.200.1.3", &[&name]));
+    let stranger = lab.container("10.200.1.4", &["other"]);
+    lab.apply();
+    let listener = server.listen(80);
+    client.open("10.200.1.3:80", &listener);
+    assert!(stranger.is_refused("10.200.1.3:80"));
+}
+
+#[test]
+fn container_cannot_send_from_the_address_of_a_neighbour() {
+    let mut lab = lab!();
+    let (member, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let stranger = lab.container("10.200.1.3", &["b"]);
+    lab.apply();
+    // With a fixed neighbour entry the datagram leaves without an ARP request, which would be dropped first.
+    stranger.run(
+        "ip address add 10.200.1.2/32 dev dlb0; ip neighbour replace 10.200.1.1 lladdr 02:00:00:00:00:01 dev dlb0",
+    );
+    let listener = server.bind_udp("0.0.0.0:9000");
+    stranger.bind_udp("10.200.1.2:0").send_to(b"x", "10.200.2.2:9000").unwrap();
+    assert!(receive(&listener, SILENCE).is_err());
+    exchange_udp(&member.connect_udp("10.200.2.2:9000"), &listener);
+}
+
+#[test]
+fn way_out_is_masqueraded_and_closed_for_internal_and_unknown_containers() {
+    let mut lab = lab!();
+    let (open, internal) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["a"]));
+    let unknown = lab.container("10.200.1.4", &[]);
+    lab.forget("10.200.1.4");
+    lab.one.plan.internal.insert(ip("10.200.1.3"));
+    lab.apply();
+    let (outside, on_host) = (lab.lan.listen(443), lab.one.net.listen(22));
+    assert_eq!(open.open("192.0.2.9:443", &outside).seen_as, ip("192.0.2.1"));
+    open.open("192.0.2.1:22", &on_host);
+    for target in ["192.0.2.9:443", "192.0.2.1:22", "10.200.1.1:22"] {
+        assert!(internal.is_refused(target), "{target}");
+        assert!(unknown.is_refused(target), "{target}");
+    }
+    internal.open("10.200.1.2:80", &open.listen(80));
+}
+
+#[test]
+fn dns_and_ping_reach_every_host_from_every_pool_address() {
+    let mut lab = lab!();
+    let internal = lab.container("10.200.1.2", &["a"]);
+    lab.one.plan.internal.insert(ip("10.200.1.2"));
+    lab.apply();
+    for (client, own) in [(&internal, "10.200.1.2"), (&lab.one.net, "10.200.1.1")] {
+        for (host, address) in [(&lab.one.net, "10.200.1.1"), (&lab.two.net, "10.200.2.1")] {
+            let target = format!("{address}:53");
+            assert_eq!(client.open(&target, &host.listen(53)).seen_as, ip(own));
+            assert_eq!(exchange_udp(&client.connect_udp(&target), &host.bind_udp(&target)), ip(own));
+            assert!(client.pings(address));
+        }
+    }
+}
+
+#[test]
+fn host_reaches_its_own_containers_always_and_others_as_a_member() {
+    let mut lab = lab!();
+    let (local, remote) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.serve("10.201.0.1", &["10.200.1.2"]);
+    lab.apply();
+    let (near, far, process) = (local.listen(80), remote.listen(80), lab.one.net.listen(8000));
+    lab.one.net.open("10.200.1.2:80", &near);
+    assert!(lab.one.net.is_refused("10.200.2.2:80"));
+    assert!(lab.one.net.is_refused("10.201.0.1:80"));
+    assert!(remote.is_refused("10.200.1.1:8000"));
+
+    lab.join("10.200.1.1", &["a"]);
+    lab.apply();
+    assert_eq!(lab.one.net.open("10.200.2.2:80", &far).seen_as, ip("10.200.1.1"));
+    lab.one.net.open("10.201.0.1:80", &near);
+    assert_eq!(remote.open("10.200.1.1:8000", &process).seen_as, ip("10.200.2.2"));
+}
+
+#[test]
+fn tunnel_leads_neither_to_the_lan_nor_to_a_host_that_is_no_member() {
+    let mut lab = lab!();
+    lab.one.apply();
+    lab.two.net.run("ip route add 192.0.2.0/24 via 10.200.1.1 dev dlt onlink");
+    lab.lan.run("ip route add default via 192.0.2.1");
+    let _listeners = (lab.one.net.listen(22), lab.lan.listen(22));
+    assert!(lab.two.net.is_refused("10.200.1.1:22"));
+    assert!(lab.two.net.is_refused("192.0.2.1:22"));
+    assert!(lab.two.net.is_dropped("192.0.2.9:22"));
+}
+
+#[test]
+fn lan_cannot_reach_the_pools_by_routing_to_a_host() {
+    let mut lab = lab!();
+    let (local, remote) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.serve("10.201.0.1", &["10.200.1.2"]);
+    lab.apply();
+    lab.lan.run("ip route add default via 192.0.2.1");
+    let _listeners = (local.listen(80), remote.listen(80), lab.one.net.listen(53));
+    assert!(lab.lan.is_dropped("10.200.1.2:80"));
+    assert!(lab.lan.is_dropped("10.200.1.1:53"));
+    assert!(lab.lan.is_refused("10.200.2.2:80"));
+    assert!(lab.lan.is_refused("10.201.0.1:80"));
+
+    lab.lan.run("ip address add 10.200.2.2/32 dev eth0; ip neighbour flush all");
+    let listener = local.bind_udp("0.0.0.0:9000");
+    let mac = lab.one.net.run("ip -brief link show eth0 | awk '{ print $3 }'");
+    lab.lan.run(&format!("ip neighbour replace 192.0.2.1 dev eth0 lladdr {mac}"));
+    lab.lan.bind_udp("10.200.2.2:0").send_to(b"x", "10.200.1.2:9000").unwrap();
+    assert!(receive(&listener, SILENCE).is_err(), "a member's address does not count if it comes from the LAN");
+}
+
+#[test]
+fn published_ports_are_reached_from_outside_and_from_other_networks() {
+    let mut lab = lab!();
+    let (server, other) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    let internal = lab.container("10.200.1.4", &["c"]);
+    lab.one.plan.internal.insert(ip("10.200.1.4"));
+    lab.one.add_engine_rules("iptables-nft");
+    lab.one.publish(8080, "10.200.1.2");
+    lab.apply();
+    let listener = server.listen(80);
+    assert_eq!(lab.lan.open("192.0.2.1:8080", &listener).seen_as, ip("192.0.2.9"));
+    let connection = other.open("192.0.2.1:8080", &listener);
+    assert!(internal.is_refused("192.0.2.1:8080"));
+    lab.serve("10.201.0.1", &["10.200.1.2"]);
+    lab.apply();
+    connection.exchange().expect("a new plan keeps the connection");
+}
+
+#[test]
+fn container_of_an_earlier_version_is_reached_on_both_of_its_interfaces() {
+    let mut lab = lab!();
+    lab.one.net.run(
+        "ip link add docker0 type bridge; ip address add 172.17.0.1/24 dev docker0; ip link set docker0 up
+         echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter",
+    );
+    let old = lab.container("10.200.1.2", &["a"]);
+    lab.one.attach(&old, "docker0", "172.17.0.2");
+    old.run("echo 2 > /proc/sys/net/ipv4/conf/all/rp_filter");
+    let (remote, other) = (lab.container("10.200.2.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    lab.one.add_engine_rules("iptables-nft");
+    lab.one.publish(8080, "172.17.0.2");
+    lab.apply();
+    let (listener, _unpublished) = (old.listen(80), old.listen(81));
+    assert_eq!(remote.open("10.200.1.2:80", &listener).seen_as, ip("10.200.2.2"));
+    other.open("192.0.2.1:8080", &listener);
+    assert!(other.is_dropped("172.17.0.2:81"), "the engine still separates its networks");
+    let from_outside = lab.lan.open("192.0.2.1:8080", &listener);
+    old.run("ip route replace default via 10.200.1.1");
+    from_outside.exchange().expect("the connection survives a new default route");
+}
+
+#[test]
+fn segment_size_through_the_tunnel_fits_its_mtu() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.apply();
+    let connection = client.open("10.200.2.2:80", &server.listen(80));
+    for stream in [&connection.client, &connection.server] {
+        let size = getsockopt(stream, sockopt::TcpMaxSeg).unwrap();
+        assert!((1_200..=1_240).contains(&size), "{size}");
+    }
+}
+
+#[test]
+fn packets_for_the_tunnel_never_take_the_default_route() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.apply();
+    let socket = client.connect_udp("10.200.2.2:9000");
+    exchange_udp(&socket, &server.bind_udp("0.0.0.0:9000"));
+    lab.one.net.run("ip link del dlt");
+    lab.lan.run("ip address add 10.200.2.2/32 dev eth0; ip route add default via 192.0.2.1");
+    let listener = lab.lan.bind_udp("0.0.0.0:9000");
+    socket.send(b"x").unwrap();
+    assert!(receive(&listener, SILENCE).is_err());
+    client.connect_udp("192.0.2.9:9000").send(b"x").unwrap();
+    assert!(receive(&listener, PATIENCE).is_ok());
+}
+
+#[test]
+fn office_network_inside_the_pool_still_reaches_the_host() {
+    let mut lab = lab!();
+    lab.one.net.run("ip address add 10.200.77.1/24 dev eth0");
+    lab.lan.run("ip address add 10.200.77.9/24 dev eth0");
+    lab.apply();
+    lab.lan.open("10.200.77.1:22", &lab.one.net.listen(22));
+    lab.one.net.open("10.200.77.9:22", &lab.lan.listen(22));
+}
+
+#[test]
+fn containers_of_two_agents_on_one_machine_reach_each_other_as_members() {
+    let mut lab = lab!();
+    let (client, stranger) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    lab.one.net.run("ip link add dlc0 type bridge; ip address add 10.200.2.1/24 dev dlc0; ip link set dlc0 up");
+    let server = Namespace::new().unwrap();
+    lab.one.attach(&server, "dlc0", "10.200.2.2");
+    lab.edit(|plan| plan.live.extend([ip("10.200.2.2")]));
+    lab.join("10.200.2.2", &["a"]);
+    lab.one.apply();
+    let mut config = lab.one.config.clone();
+    [config.table, config.tunnel_device, config.bridge_prefix] = ["dunlin-3c4d", "dlu", "dlc"].map(str::to_owned);
+    lab.one.net.enter(|| Firewall::new(config)?.apply(&lab.two.plan)).unwrap();
+    let listener = server.listen(80);
+    assert_eq!(client.open("10.200.2.2:80", &listener).seen_as, ip("10.200.1.2"));
+    assert!(stranger.is_refused("10.200.2.2:80"));
+}

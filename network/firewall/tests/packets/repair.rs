@@ -1,0 +1,214 @@
+//! New plans, restarts, other programs that change the firewall, and removal.
+
+use std::net::Ipv4Addr;
+use std::time::Instant;
+
+use dunlin_firewall::{Repair, Sysctl};
+use dunlin_gossip::model::NetworkName;
+use dunlin_network::Backends;
+
+use crate::lab::ip;
+use crate::namespace::exchange_udp;
+
+const IPTABLES: [&str; 2] = ["iptables-nft", "iptables-legacy"];
+
+#[test]
+fn connections_and_isolation_hold_through_new_plans_and_restarts() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let stranger = lab.container("10.200.1.3", &["b"]);
+    lab.serve("10.201.0.1", &["10.200.2.2"]);
+    lab.apply();
+    let listener = server.listen(80);
+    let connections = [client.open("10.201.0.1:80", &listener), client.open("192.0.2.9:80", &lab.lan.listen(80))];
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            for round in 0..10 {
+                lab.join(&format!("10.200.2.{}", 100 + round), &["a", &format!("network{round}")]);
+                lab.serve(&format!("10.201.1.{round}"), &["10.200.2.2"]);
+                if round % 2 == 0 {
+                    lab.one.restart();
+                    lab.two.restart();
+                }
+                lab.apply();
+            }
+        });
+        while !changes.is_finished() {
+            client.open("10.201.0.1:80", &listener);
+            assert!(stranger.is_refused("10.200.2.2:80"));
+        }
+    });
+    for connection in connections {
+        connection.exchange().expect("the connection lives");
+    }
+}
+
+#[test]
+fn rules_come_back_after_each_kind_of_flush() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.apply();
+    let outdated = lab.one.net.run("nft list ruleset");
+    lab.serve("10.201.0.1", &["10.200.2.2"]);
+    lab.apply();
+    let listener = server.listen(80);
+    let reload = format!("nft --file - <<'END'\nflush ruleset\n{outdated}\nEND");
+    let flushes = ["nft flush ruleset", "nft flush table inet dunlin-1a2b", "nft delete table bridge dunlin-1a2b"];
+    for damage in flushes.into_iter().chain([reload.as_str()]) {
+        lab.one.net.run(damage);
+        assert_eq!(lab.one.repair(), [Repair::Table], "{damage}");
+        assert_eq!(lab.one.repair(), [], "{damage}");
+        client.open("10.201.0.1:80", &listener);
+    }
+    lab.one.net.run("nft add table inet other");
+    assert_eq!(lab.one.repair(), [], "a change elsewhere is no damage");
+}
+
+#[test]
+fn plan_applies_although_somebody_has_edited_a_set() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    lab.join("10.200.2.3", &["a"]);
+    lab.apply();
+    lab.one.net.run("nft flush set inet dunlin-1a2b members_1");
+    lab.forget("10.200.2.3");
+    lab.apply();
+    client.open("10.200.2.2:80", &server.listen(80));
+}
+
+#[test]
+fn accept_rules_follow_an_engine_that_starts_and_a_reload_that_flushes_them() {
+    for iptables in IPTABLES {
+        let mut lab = lab!();
+        let (server, client) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+        lab.apply();
+        let listener = server.listen(80);
+        lab.one.add_engine_rules(iptables);
+        // Nothing, then a flush of the engine's chain, then a flush that leaves only the dropping policy.
+        for damage in ["-S", "-F DOCKER-USER", "-F"] {
+            lab.one.net.run(&format!("{iptables} {damage}"));
+            assert!(client.is_dropped("10.200.1.2:80"), "{iptables} {damage}");
+            assert_eq!(lab.one.repair(), [Repair::AcceptRules], "{iptables} {damage}");
+            assert_eq!(lab.one.repair(), [], "{iptables} {damage}");
+            client.open("10.200.1.2:80", &listener);
+        }
+    }
+}
+
+#[test]
+fn closed_input_chain_opens_for_the_tunnel_dns_and_members_only() {
+    for iptables in IPTABLES {
+        let mut lab = lab!();
+        let (member, other) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+        let remote = lab.container("10.200.2.2", &["a"]);
+        lab.join("10.200.1.1", &["a"]);
+        lab.one
+            .net
+            .run(&format!("{iptables} -P INPUT DROP; {iptables} -A INPUT -m state --state ESTABLISHED -j ACCEPT"));
+        lab.apply();
+        let host = &lab.one.net;
+        exchange_udp(&lab.lan.connect_udp("192.0.2.1:7401"), &host.bind_udp("0.0.0.0:7401"));
+        for client in [&other, &remote] {
+            exchange_udp(&client.connect_udp("10.200.1.1:53"), &host.bind_udp("10.200.1.1:53"));
+        }
+        let process = host.listen(8000);
+        member.open("10.200.1.1:8000", &process);
+        remote.open("10.200.1.1:8000", &process);
+        assert!(other.is_dropped("10.200.1.1:8000"), "{iptables}");
+    }
+}
+
+#[test]
+fn restart_with_another_port_replaces_the_accept_rules() {
+    let mut lab = lab!();
+    lab.one.net.run("iptables-nft -P INPUT DROP; ip6tables-nft -P INPUT DROP");
+    lab.one.apply();
+    lab.one.config.tunnel_port = 7500;
+    lab.one.restart();
+    lab.one.apply();
+    let rules = lab.one.net.run("iptables-nft -S; ip6tables-nft -S");
+    assert_eq!((rules.matches("--dport 7401").count(), rules.matches("--dport 7500").count()), (0, 2), "{rules}");
+}
+
+#[test]
+fn kernel_settings_come_back() {
+    let mut lab = lab!();
+    let (stranger, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
+    lab.apply();
+    lab.one.net.run("cd /proc/sys/net; echo 0 > bridge/bridge-nf-call-iptables; echo 0 > ipv4/ip_forward");
+    let listener = server.listen(80);
+    stranger.open("10.200.1.3:80", &listener);
+    assert_eq!(lab.one.repair(), [Sysctl::Forwarding, Sysctl::BridgeNetfilter].map(Repair::Sysctl));
+    assert!(stranger.is_refused("10.200.1.3:80"));
+}
+
+#[test]
+fn removal_leaves_only_the_rules_of_others() {
+    let mut lab = lab!();
+    let _container = lab.container("10.200.1.2", &["a"]);
+    for iptables in IPTABLES {
+        lab.one.add_engine_rules(iptables);
+    }
+    let list = "nft --stateless list ruleset; iptables-legacy -S";
+    let before = lab.one.net.run(list);
+    lab.apply();
+    assert_ne!(lab.one.net.run(list), before);
+    for _ in 0..2 {
+        lab.one.net.enter(|| dunlin_firewall::remove(&lab.one.config)).unwrap();
+        assert_eq!(lab.one.net.run(list), before);
+    }
+    lab.two.net.enter(|| dunlin_firewall::remove(&lab.two.config)).unwrap();
+    assert_eq!(lab.two.net.run("nft list ruleset; cat /proc/net/ip_tables_names"), "");
+}
+
+#[test]
+fn host_without_a_subnet_gets_its_rules_when_it_wins_one() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.2.2", &["a"]));
+    let full = lab.one.plan.clone();
+    (lab.one.plan.address, lab.one.plan.subnets) = (None, Vec::new());
+    lab.one.plan.networks.clear();
+    lab.apply();
+    assert!(client.is_dropped("10.200.2.2:80"));
+    lab.one.plan = full;
+    lab.apply();
+    client.open("10.200.2.2:80", &server.listen(80));
+}
+
+/// 50 networks with 200 containers each, four of them local, in services of ten. Prints the times with `--nocapture`.
+#[test]
+fn large_plan_changes_by_differences() {
+    let mut lab = lab!();
+    let (client, server) = (lab.container("10.200.1.2", &["stack0"]), lab.container("10.200.2.2", &["stack0"]));
+    let plan = &mut lab.one.plan;
+    for stack in 0..50_u8 {
+        let network = plan.networks.entry(NetworkName::new(&format!("stack{stack}"))).or_default();
+        let local = (0..4).map(|n| Ipv4Addr::new(10, 200, 1, 10 + stack * 4 + n));
+        let all: Vec<_> = local.clone().chain((2..198).map(|n| Ipv4Addr::new(10, 200, 10 + stack, n))).collect();
+        network.senders.extend(local);
+        network.members.extend(&all);
+        plan.live.extend(&all);
+        for (n, replicas) in (1..).zip(all.chunks(10)) {
+            let backends = Backends { addresses: replicas.to_vec(), port_aliases: Vec::new() };
+            plan.virtual_addresses.insert(Ipv4Addr::new(10, 201, 1 + stack, n), backends);
+        }
+    }
+    let timed = |what: &str, work: &mut dyn FnMut()| {
+        let start = Instant::now();
+        work();
+        println!("{what}: {:?}", start.elapsed());
+    };
+    timed("first plan", &mut || lab.one.apply());
+    let handle = "nft --handle --terse list chain inet dunlin-1a2b service_10_201_9_9";
+    let untouched = lab.one.net.run(handle);
+    lab.forget("10.200.10.5");
+    lab.one.plan.networks.remove(&NetworkName::new("stack1"));
+    lab.one.plan.virtual_addresses.remove(&ip("10.201.2.1"));
+    timed("a network leaves", &mut || lab.one.apply());
+    lab.serve("10.201.1.1", &["10.200.2.2"]);
+    timed("a service changes", &mut || lab.one.apply());
+    timed("100 idle repairs", &mut || (0..100).for_each(|_| assert_eq!(lab.one.repair(), [])));
+    assert_eq!(lab.one.net.run(handle), untouched);
+    lab.two.apply();
+    client.open("10.201.1.1:80", &server.listen(80));
+}
