@@ -15,7 +15,7 @@ pub struct Config {
     pub tunnel_device: String,
     /// The names of all bridges of this node start with it, and the name of no other device does.
     pub bridge_prefix: String,
-    /// The tunnel's UDP port.
+    /// The tunnel's UDP port. The host relays for other hosts at the next one.
     pub tunnel_port: u16,
     /// The tunnel's MTU.
     pub mtu: u16,
@@ -40,6 +40,14 @@ impl Config {
             return Err(Error::BadName(self.tunnel_device.clone()));
         }
         Ok(())
+    }
+
+    /// The tunnel's port and the relay's, as a range with this separator.
+    pub(crate) fn port_range(&self, separator: char) -> String {
+        match self.tunnel_port.checked_add(1) {
+            Some(relay_port) => format!("{}{separator}{relay_port}", self.tunnel_port),
+            None => self.tunnel_port.to_string(),
+        }
     }
 
     pub(crate) fn is_bridge(&self, device: &str) -> bool {

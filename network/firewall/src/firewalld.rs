@@ -1,6 +1,6 @@
 //! Opens firewalld for the tunnel. The engine does that for the bridges.
 //!
-//! The tunnel's device joins the zone `trusted`, and its port opens in the default zone. Both changes are made at run
+//! The tunnel's device joins the zone `trusted`, and its ports open in the default zone. Both changes are made at run
 //! time only, so no file of firewalld mentions us.
 
 use crate::netlink::Socket;
@@ -16,7 +16,7 @@ pub(crate) fn open(config: &Config, socket: &mut Socket) -> Result<bool, Error> 
         command.run(&["--zone=trusted", &format!("--change-interface={}", config.tunnel_device)], "")?;
     }
     if !present.has_port {
-        command.run(&[&format!("--add-port={}/udp", config.tunnel_port)], "")?;
+        command.run(&[&format!("--add-port={}/udp", config.port_range('-'))], "")?;
     }
     Ok(!present.has_device || !present.has_port)
 }
@@ -28,7 +28,7 @@ pub(crate) fn close(config: &Config, socket: &mut Socket) -> Result<(), Error> {
         command.run(&[&format!("--remove-interface={}", config.tunnel_device)], "")?;
     }
     if present.has_port {
-        command.run(&[&format!("--remove-port={}/udp", config.tunnel_port)], "")?;
+        command.run(&[&format!("--remove-port={}/udp", config.port_range('-'))], "")?;
     }
     Ok(())
 }
@@ -44,6 +44,6 @@ fn inspect(config: &Config, socket: &mut Socket) -> Result<Option<(Program, Open
     let Some(command) = is_running.then(|| Program::find("firewall-cmd")).flatten() else { return Ok(None) };
     let rules = Program::nft()?.run(&["--terse", "list", "table", "inet", "firewalld"], "")?;
     let has_device = rules.contains(&format!("\"{}\"", config.tunnel_device));
-    let has_port = rules.contains(&format!("udp dport {} ", config.tunnel_port));
+    let has_port = rules.contains(&format!("udp dport {} ", config.port_range('-')));
     Ok(Some((command, Openings { has_device, has_port })))
 }

@@ -78,10 +78,10 @@ impl Backend {
         let has_line = |start: String| listing.iter().any(|line| line.starts_with(&start));
         // We would not notice a new policy in a legacy table, so its chains always get our rules.
         let may_drop = |chain| self.is_legacy || has_line(format!(":{chain} DROP")) || has_line(format!("-A {chain} "));
-        let Config { tunnel_device: tunnel, bridge_prefix: bridges, tunnel_port: port, .. } = config;
+        let Config { tunnel_device: tunnel, bridge_prefix: bridges, .. } = config;
         let mut wanted = Vec::new();
         if may_drop("INPUT") {
-            wanted.push(("INPUT", format!("-p udp -m udp --dport {port}")));
+            wanted.push(("INPUT", format!("-p udp -m udp --dport {}", config.port_range(':'))));
         }
         if may_drop("INPUT") && !self.is_ipv6 {
             wanted.push(("INPUT", format!("-i {tunnel}")));

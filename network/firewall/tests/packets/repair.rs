@@ -107,7 +107,9 @@ fn closed_input_chain_opens_for_the_tunnel_dns_and_members_only() {
             .run(&format!("{iptables} -P INPUT DROP; {iptables} -A INPUT -m state --state ESTABLISHED -j ACCEPT"));
         lab.apply();
         let host = &lab.one.net;
-        exchange_udp(&lab.lan.connect_udp("192.0.2.1:7401"), &host.bind_udp("0.0.0.0:7401"));
+        for target in ["192.0.2.1:7401", "192.0.2.1:7402"] {
+            exchange_udp(&lab.lan.connect_udp(target), &host.bind_udp(target));
+        }
         for client in [&other, &remote] {
             exchange_udp(&client.connect_udp("10.200.1.1:53"), &host.bind_udp("10.200.1.1:53"));
         }
