@@ -8,10 +8,16 @@
 
 extern crate alloc;
 
+mod address_book;
+mod claims;
 mod map;
 mod names;
 mod plan;
+mod pools;
 
+pub use address_book::{ADDRESS_REST, AddressBook};
+pub use claims::{AddressTable, SubnetTable, merge_claims};
 pub use map::{Host, Location, Membership, NetworkMap, Pools, PortAlias, Readiness, Replica, Service, gateway};
 pub use names::{Asker, NetworkNames, Resolved};
 pub use plan::{Backends, HostPlan, Network, Peer};
+pub use pools::{PoolError, overlapping_route, subnet_of, winning_choice};

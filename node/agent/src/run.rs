@@ -412,6 +412,7 @@ impl Agent {
             Output::Reply(id, reply) => self.on_reply(id, reply),
             Output::Driver(command) => self.drivers.command(command),
             Output::Names(change) => self.names.change(*change),
+            Output::NetworkChanged => {}
             Output::Event(event) => self.log(&event),
         }
     }

@@ -244,6 +244,7 @@ fn spec(attempt: u32, script: &str) -> StartSpec {
         alloc: alloc(),
         attempt,
         second_address: None,
+        network_address: None,
         host_ips: Default::default(),
         labels: BTreeMap::new(),
         replica: ReplicaKey {
@@ -352,7 +353,10 @@ async fn the_next_agent_adopts() {
         .await;
     };
     host = host.again(meanwhile).await;
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     assert!(runs(&pid), "it was not disturbed");
     let mut follower = host.drivers.logs(alloc(), true, None);
     go(3);
@@ -396,9 +400,16 @@ async fn an_end_that_nobody_watched_is_told() {
     };
     host = host.again(meanwhile).await;
     let exit = Some(Exit::Code(6));
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit }]
+    );
     host = host.again(async || {}).await;
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit }], "until forgotten");
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit }],
+        "until forgotten"
+    );
 }
 
 /// As the host goes down its init system tells everybody to end.
@@ -413,7 +424,10 @@ async fn what_ended_with_its_host_was_not_done() {
     };
     host = host.again(meanwhile).await;
     let exit = Some(Exit::Signal(15));
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit }]
+    );
 }
 
 async fn a_killed_keeper_takes_its_workload_along() {
@@ -565,7 +579,10 @@ async fn a_long_path_is_no_obstacle() {
     assert_eq!(host.adopted().await, []);
     host.run(1, "while :; do sleep 0.01; done").await;
     host = host.again(async || {}).await;
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     host.stop("KILL", PATIENCE);
     assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
@@ -576,7 +593,10 @@ async fn an_order_before_the_list_waits_for_it() {
     host = host.again(async || {}).await;
     // The drivers have just begun to look: this stop would find nobody who knows what runs.
     host.stop("KILL", PATIENCE);
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     assert_eq!(host.exit(1).await, Exit::Signal(9));
 }
 
@@ -688,5 +708,8 @@ async fn a_lease_ends_it_without_an_agent() {
     host = host.again(async || until_true("the exit record", PATIENCE, async || record.exists()).await).await;
     assert!(dunlin_agent::host::clock::now() >= until && !runs(&pid));
     let exit = Some(Exit::Signal(9));
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit }]
+    );
 }

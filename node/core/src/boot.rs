@@ -199,6 +199,7 @@ impl Node {
                 claims.entry(id).or_insert(claim);
             }
         }
+        self.adopt_addresses(&mut claims, &found, now, wall);
         self.recall_vacant(&claims, &found);
         // The driver keeps the output of what ended last, and learns that order from here.
         let mut claims: Vec<(AllocId, Allocation)> = claims.into_iter().collect();

@@ -28,7 +28,11 @@ impl Counts {
                 Output::Gossip(GossipOutput::Packet { .. }) => self.packets += 1,
                 Output::Gossip(GossipOutput::Frame { .. }) => self.frames += 1,
                 Output::Driver(_) => self.driver_commands += 1,
-                Output::Gossip(_) | Output::Reply(..) | Output::Names(_) | Output::Event(_) => {}
+                Output::Gossip(_)
+                | Output::Reply(..)
+                | Output::Names(_)
+                | Output::NetworkChanged
+                | Output::Event(_) => {}
             }
         }
     }

@@ -25,13 +25,16 @@ use crate::claims::holddown;
 use crate::claims::isolation::Isolation;
 use crate::claims::rebalance::Share;
 use crate::claims::schedule::Schedule;
-use crate::contract::{AllocationEvent, DesiredEvent, DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
+use crate::contract::{
+    AllocationEvent, DesiredEvent, DriverEvent, Input, NetworkEvent, NodeConfig, NodeEvent, Output, Outputs,
+};
 use crate::counts::Counts;
 use crate::dns_names::{self, Names};
 use crate::event_log::Log;
 use crate::jobs::Jobs;
 use crate::jobs::cron::Crons;
 use crate::lease::Majority;
+use crate::network::Network;
 use crate::nodes::drain::Draining;
 use crate::nodes::leave::Leaving;
 use crate::nodes::tokens::Tokens;
@@ -83,6 +86,7 @@ pub struct Node {
     pub(crate) waves: Waves,
     pub(crate) majority: Majority,
     pub(crate) merges: Merges,
+    pub(crate) network: Network,
     /// When something is due, gossip and own allocations left out.
     pub(crate) wake: Option<Instant>,
     /// When one of our allocations is to be looked after.
@@ -148,6 +152,7 @@ impl Node {
         let share = Share::new(config.rebalance, &gossip, me, now);
         config.header.rebalancing_since = share.begun();
         config.header.flaps = holddown::at_boot(&gossip, me, config.crashed);
+        let network = Network::load(gossip.state(), me, &mut config.header);
         view.set_header(me, Some(Arc::new(config.header.clone())));
         let start = Start::new(&gossip, me, now);
         let majority = Majority::new(gossip.state(), me, now);
@@ -182,6 +187,7 @@ impl Node {
             waves: Waves::default(),
             majority,
             merges,
+            network,
             wake: Some(now),
             own_wake: None,
         }
@@ -232,6 +238,7 @@ impl Node {
                 self.on_host(*header, now);
                 self.shed(now, out);
             }
+            Input::Routes(report) => self.network.set_routes(*report),
         }
         busy |= self.drain(now, wall, out) || self.gossip.flaps() > self.flaps;
         busy |= self.wake.is_some_and(|at| at <= now);
@@ -240,6 +247,7 @@ impl Node {
         if busy || is_probed || self.own_wake.is_some_and(|at| at <= now) {
             self.work(busy, now, wall, out);
             self.finish(now, wall, out);
+            self.announce_map(before, out);
             self.config.at_hand.done();
         }
         self.counts.tally(out.list.get(before..).unwrap_or_default());
@@ -371,6 +379,9 @@ impl Node {
             Change::Wave(stack, by) => self.on_wave(&stack, by),
             Change::Orders(node) => self.on_orders(node, now, out),
             Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now, wall),
+            Change::VirtualAddress { service, from, to } => {
+                self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });
+            }
             Change::Unreadable => self.unreadable(id),
             Change::LeftOut => self.left_out(id),
         }

@@ -28,6 +28,7 @@ mod event_log;
 pub mod images;
 pub mod jobs;
 pub mod lease;
+mod network;
 mod nodes;
 pub mod placement;
 pub mod poison;

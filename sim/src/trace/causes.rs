@@ -168,7 +168,7 @@ impl World {
                     }
                 }
             }
-            Output::Gossip(_) | Output::Reply(..) | Output::Driver(_) => {}
+            Output::Gossip(_) | Output::Reply(..) | Output::Driver(_) | Output::NetworkChanged => {}
         }
     }
 

@@ -121,7 +121,8 @@ impl Chronicle {
             ) => {
                 self.failovers.event(at, by, about, event);
             }
-            (EventReason::Member(_) | EventReason::Desired(_) | EventReason::Trust(_), _) => {}
+            (EventReason::Member(_) | EventReason::Desired(_) | EventReason::Trust(_) | EventReason::Network(_), _) => {
+            }
         }
     }
 

@@ -53,6 +53,7 @@ impl World {
                 self.drive(no, command);
             }
             Output::Names(change) => self.names(no, *change),
+            Output::NetworkChanged => {}
             Output::Event(event) => self.core_event(no, &event),
         }
     }

@@ -143,6 +143,7 @@ fn told(event: &DriverEvent) -> u64 {
         DriverEvent::Exited { alloc, attempt, .. } => mix(alloc.0, u64::from(*attempt) + 2_000),
         DriverEvent::Probed { alloc, token, .. } => mix(alloc.0, *token),
         DriverEvent::Fetched { alloc, .. } => mix(alloc.0, 3_000),
+        DriverEvent::Attached { alloc, address, .. } => mix(alloc.0, u64::from(address.to_bits())),
         DriverEvent::Used { alloc, used } => mix(alloc.0, mix(used.cpu_milli, used.memory_bytes)),
         DriverEvent::Adopted(list) => list.len() as u64,
         DriverEvent::Drivers(list) => list.len() as u64,

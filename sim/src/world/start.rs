@@ -373,7 +373,11 @@ impl Agent {
                     self.inbox.push_back(Input::Gossip(GossipInput::Persisted(seq)));
                 }
                 Output::Driver(command) => self.drive(host, command),
-                Output::Gossip(_) | Output::Reply(..) | Output::Names(_) | Output::Event(_) => {}
+                Output::Gossip(_)
+                | Output::Reply(..)
+                | Output::Names(_)
+                | Output::NetworkChanged
+                | Output::Event(_) => {}
             }
         }
     }

@@ -5,6 +5,7 @@
 //! behaviour. Divergence from reality: a start is never half done.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use dunlin_core::contract::{
     Adopted, DriverCommand, DriverEvent, Exit, FetchOutcome, ProbeOutcome, StartFailure, StartSpec, Trial,
@@ -20,6 +21,8 @@ use crate::world::queue::{MS, Nanos, SECOND};
 const KEEPER_LOOKS: Nanos = 500 * MS;
 /// From the end of a lease to the end of the process.
 const KILL: core::ops::Range<Nanos> = MS..50 * MS;
+/// An engine takes this long to say that it has moved a container.
+const ATTACH: core::ops::Range<Nanos> = 50 * MS..300 * MS;
 /// A driver tells so often what a process uses, as real ones do.
 const USE_LOOKS: Nanos = 15 * SECOND;
 
@@ -140,6 +143,8 @@ pub(crate) struct Process {
     pub(crate) ports: Vec<(Protocol, u16)>,
     /// Which devices of which kind it uses, perhaps with others.
     pub(crate) devices: Vec<(String, u32)>,
+    /// Its address in the service network.
+    pub(crate) address: Option<Ipv4Addr>,
     stopping: bool,
     /// When its keeper kills it, by the host's clock.
     pub(crate) lease: Option<Instant>,
@@ -231,6 +236,13 @@ impl Processes {
                 let event = DriverEvent::Fetched { alloc, image, outcome: FetchOutcome::Here };
                 vec![Effect::Tell { after: MS, event }]
             }
+            DriverCommand::Attach { alloc, attempt, address } => {
+                let process = self.all.get_mut(&alloc).filter(|process| process.attempt == attempt && process.runs());
+                let outcome =
+                    process.map(|process| process.address = Some(address)).ok_or("it does not run".to_owned());
+                let event = DriverEvent::Attached { alloc, attempt, address, outcome };
+                vec![Effect::Tell { after: rng.range(ATTACH), event }]
+            }
             DriverCommand::Clear { alloc } | DriverCommand::Forget { alloc } => {
                 if self.all.get(&alloc).is_some_and(|p| matches!(p.stage, Stage::Ended(_))) {
                     self.all.remove(&alloc);
@@ -284,9 +296,9 @@ impl Processes {
         let step = if fails { ProcessStep::FailsToStart } else { ProcessStep::Up };
         let (stage, lease) = (Stage::Starting, spec.lease);
         let ports = spec.ports.iter().map(|port| (port.protocol, port.outer)).collect();
-        let (replica, devices) = (spec.replica, spec.devices);
+        let (replica, devices, address) = (spec.replica, spec.devices, spec.network_address);
         let process =
-            Process { replica, attempt, behaviour, stage, ports, devices, stopping: false, lease, told: None };
+            Process { replica, attempt, behaviour, stage, ports, devices, address, stopping: false, lease, told: None };
         self.all.insert(alloc, process);
         let after = behaviour.start_ms * MS + rng.range(2 * MS..8 * MS);
         let mut effects = vec![Effect::Step { after, alloc, attempt, step }];
@@ -384,7 +396,13 @@ impl Processes {
         let exit_of = |stage| if let Stage::Ended(exit) = stage { Some(exit) } else { None };
         self.all
             .iter()
-            .map(|(alloc, p)| Adopted { alloc: *alloc, attempt: p.attempt, instance: None, exit: exit_of(p.stage) })
+            .map(|(alloc, p)| Adopted {
+                alloc: *alloc,
+                attempt: p.attempt,
+                instance: None,
+                network_address: p.address,
+                exit: exit_of(p.stage),
+            })
             .collect()
     }
 }

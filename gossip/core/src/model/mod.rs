@@ -43,8 +43,8 @@ pub use listening::{HostAddresses, HostIps, PortHolder};
 pub use name::{Asker, NameError, NodeName, ReplicaKey, ServiceKey, ServiceName, Slot, StackName};
 pub use naming::Naming;
 pub use network::{
-    Attachment, EndpointMode, NetworkName, NetworkRef, NodeNetwork, ServiceNetworks, SubnetClaim, TunnelInfo,
-    TunnelKind,
+    AddressClaim, Attachment, EndpointMode, NetworkName, NetworkRef, NodeNetwork, PoolChoice, ServiceNetworks,
+    SubnetClaim, TunnelInfo, TunnelKind,
 };
 pub use node::{CertificateInfo, DriverKind, Flaps, NodeHeader, Platform};
 pub use orders::{Drain, NodeOrders, Taint, TaintEffect, Toleration};

@@ -145,3 +145,29 @@ pub struct NodeNetwork {
     /// The subnets that it claims. The core sets these.
     pub subnets: Vec<SubnetClaim>,
 }
+
+/// The range from which a cluster takes both of its pools.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PoolChoice {
+    /// The first address of the range.
+    pub first: Ipv4Addr,
+    /// The length of its prefix.
+    pub prefix_len: u8,
+    /// When the range was chosen.
+    pub since: Wall,
+    /// True if an operator asked for this range in a cluster that was running already.
+    pub is_requested: bool,
+}
+
+/// A service's claim on a virtual address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AddressClaim {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// When the service claimed it. The older of two claims wins.
+    pub since: Wall,
+    /// True if the service's last deploy knew no service network. Its published port numbers then work at the address.
+    pub has_port_aliases: bool,
+    /// When the service was found to be gone. The address rests for a day from then.
+    pub freed: Option<Wall>,
+}

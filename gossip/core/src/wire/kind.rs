@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Kind(pub u16);
 
 impl Kind {
-    // 1 to 31: many writers (desired state). Free: 22 to 31.
+    // 1 to 31: many writers (desired state). Free: 25 to 31.
 
     /// A stack's manifest ([`StackManifest`](crate::model::StackManifest)), key `RecordId::stack`.
     pub const STACK: Self = Self(1);
@@ -38,6 +38,12 @@ impl Kind {
     pub const VOLUME: Self = Self(17);
     /// Where a stack was deployed from ([`Origin`](crate::model::Origin)), key `RecordId::origin`.
     pub const ORIGIN: Self = Self(21);
+    /// The range of the service network ([`PoolChoice`](crate::model::PoolChoice)), key `RecordId::network_pools`.
+    pub const NETWORK_POOLS: Self = Self(22);
+    /// A service's virtual address ([`AddressClaim`](crate::model::AddressClaim)), key `RecordId::virtual_address`.
+    pub const VIRTUAL_ADDRESS: Self = Self(23);
+    /// When the node that had a subnet was removed ([`Wall`](crate::time::Wall)), key `RecordId::resting_subnet`.
+    pub const RESTING_SUBNET: Self = Self(24);
 
     // 32 to 63: one writer (what a node says of itself). Free: 43 to 63.
 

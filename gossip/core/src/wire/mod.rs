@@ -9,6 +9,7 @@ mod key;
 mod kind;
 mod majority;
 pub(crate) mod message;
+mod network;
 mod origin;
 mod record;
 pub mod rehearsal;

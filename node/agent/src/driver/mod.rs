@@ -194,6 +194,11 @@ impl Drivers {
                     shared.tell(DriverEvent::Fetched { alloc, image, outcome }).await;
                 });
             }
+            DriverCommand::Attach { alloc, attempt, address } => {
+                let (shared, outcome) = (Arc::clone(&self.shared), Err("this agent has no service network".to_owned()));
+                let event = DriverEvent::Attached { alloc, attempt, address, outcome };
+                self.shared.runtime.spawn(async move { shared.tell(event).await });
+            }
             DriverCommand::Extend { alloc, until } => self.shared.order(alloc, Order::Extend(until)),
             DriverCommand::Clear { alloc } => {
                 let over = self.shared.books().clear(alloc);
@@ -354,7 +359,7 @@ impl Shared {
         let mut runners = Vec::new();
         let mut tasks = Vec::new();
         for Taken { runner, alloc, attempt, exit } in processes {
-            adopted.push(Adopted { alloc, attempt, instance: None, exit });
+            adopted.push(Adopted { alloc, attempt, instance: None, network_address: None, exit });
             runners.push((runner, self.books().enlist(alloc, DriverKind::Exec)));
         }
         let taken = futures_util::stream::iter(containers).map(|found| self.container(found.alloc).adopt(found, until));

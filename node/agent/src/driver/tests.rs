@@ -86,7 +86,7 @@ async fn what_does_not_end_though_it_was_killed_holds_up_nobody() {
     record::write(&place.make(alloc, 1).unwrap(), SPEC, &left(&place, alloc, group.clone())).unwrap();
 
     let (_drivers, mut events) = start(dir.path(), "unix:///nonexistent/docker.sock".to_owned()).await;
-    let runs = Adopted { alloc, attempt: 1, instance: None, exit: None };
+    let runs = Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None };
     assert_eq!(next(&mut events).await, DriverEvent::Adopted(vec![runs]));
     fs::remove_file(group.join("cgroup.procs")).unwrap();
     assert_eq!(next(&mut events).await, DriverEvent::Exited { alloc, attempt: 1, exit: Exit::Lost });
@@ -213,7 +213,7 @@ async fn an_end_that_decides_nothing_is_told_without_asking_again() {
 async fn ends_so(container: Value, deaf_to: &'static str, exit: Exit) {
     let (dir, alloc) = (tempfile::tempdir().unwrap(), AllocId(1));
     let (_drivers, mut events) = start(dir.path(), engine(dir.path(), json!([container]), deaf_to)).await;
-    let runs = Adopted { alloc, attempt: 1, instance: None, exit: None };
+    let runs = Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None };
     assert_eq!(next(&mut events).await, DriverEvent::Adopted(vec![runs]));
     assert_eq!(next(&mut events).await, DriverEvent::Exited { alloc, attempt: 1, exit });
 }
@@ -258,6 +258,7 @@ async fn no_job_starts_while_the_engine_does_not_say_which_run_of_it_this_is() {
         ports: Vec::new(),
         address: Ipv4Addr::LOCALHOST.into(),
         second_address: None,
+        network_address: None,
         host_ips: Default::default(),
         limits: Resources::default(),
         pids_limit: 0,

@@ -93,7 +93,10 @@ async fn what_an_engine_runs_that_is_silent_at_first_is_adopted() {
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec], "the agent's start does not wait for it");
     way.hang(false);
     let alloc = host.alloc();
-    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     host.stop("SIGKILL", PATIENCE);
     assert_eq!(host.exit(1).await, Exit::Code(137));
     assert_eq!(host.drivers.kinds(), [DriverKind::Exec, DriverKind::Docker]);
@@ -112,7 +115,10 @@ async fn container_stays_when_the_engine_is_silent_throughout_the_agent_s_start(
     host.log_has("ready").await;
     host = host.again(async || way.hang(true)).await;
     let alloc = host.alloc();
-    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     way.hang(false);
     host.stop("SIGTERM", PATIENCE);
     assert_eq!(host.exit(1).await, Exit::Code(7));

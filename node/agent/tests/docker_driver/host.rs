@@ -136,6 +136,7 @@ impl Host {
             alloc: self.alloc(),
             attempt,
             second_address: None,
+            network_address: None,
             host_ips: Default::default(),
             labels: BTreeMap::new(),
             replica: ReplicaKey {

@@ -38,7 +38,10 @@ async fn what_runs_is_told_of_other_name_servers_whichever_agent_started_it() {
     // The next agent finds another before it knows where containers ask it.
     host = host.again(async || {}).await;
     let alloc = host.alloc();
-    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     host.resolvers.elsewhere(Some([192, 0, 2, 9].into()));
     host.resolvers.here([172, 17, 0, 2].into());
     asks(&host, &["172.17.0.2", "192.0.2.9"]).await;

@@ -91,7 +91,10 @@ async fn the_next_agent_adopts_what_runs_and_nothing_else() {
     }
 
     host = host.again(async || {}).await;
-    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     assert_eq!(host.containers(), before, "it was not disturbed");
     let follower = host.drivers.logs(alloc, true, None);
     docker(&["exec", &before[0], "touch", "/tmp/go"]).unwrap();
@@ -114,7 +117,7 @@ async fn an_end_that_no_agent_watched_is_told() {
     };
     host = host.again(meanwhile).await;
     let exit = Some(Exit::Code(6));
-    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, exit }]);
+    assert_eq!(host.adopted().await, [Adopted { alloc, attempt: 1, instance: None, network_address: None, exit }]);
     assert_eq!(host.log(None).await, "over\n");
     host.run(host.spec(2, &image.name, "exit 0")).await;
     assert_eq!(host.exit(2).await, Exit::Code(0));

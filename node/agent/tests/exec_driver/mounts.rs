@@ -108,7 +108,10 @@ async fn what_runs_is_told_of_another_node_s_name_server(mut host: Host, resolve
     let resolvers = asked_here();
     resolvers.elsewhere(Some([192, 0, 2, 9].into()));
     let mut host = Host::asking(resolvers, dir, 2, kept).await;
-    assert_eq!(host.adopted().await, [Adopted { alloc: alloc(), attempt: 1, instance: None, exit: None }]);
+    assert_eq!(
+        host.adopted().await,
+        [Adopted { alloc: alloc(), attempt: 1, instance: None, network_address: None, exit: None }]
+    );
     asks(&mut host, "127.74.5.3 192.0.2.9").await;
     host.stop("KILL", PATIENCE);
     assert_eq!(host.exit(1).await, Exit::Signal(9));

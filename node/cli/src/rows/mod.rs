@@ -66,6 +66,7 @@ read::rows! {
         revision: String,
         epoch: u64,
         endpoint: Vec<String>,
+        network_address: Option<String>,
         closed_addresses: Vec<String>,
         cpu_reserved_milli: u64,
         memory_reserved_bytes: u64,

@@ -83,7 +83,9 @@ impl Flock {
         let boot = Boot { base: None, records: Vec::new(), first: false, generation, alive: Vec::new() };
         let mut node = Node::upon(base, config, boot, Seed(1), Instant::ZERO, WALL, out);
         let known = base.view().nodes().get(&me).into_iter().flat_map(|known| known.allocations.keys());
-        let found = known.map(|alloc| Adopted { alloc: *alloc, attempt: 0, instance: None, exit: None }).collect();
+        let found = known
+            .map(|alloc| Adopted { alloc: *alloc, attempt: 0, instance: None, network_address: None, exit: None })
+            .collect();
         node.handle(Instant::ZERO, WALL, Input::Driver(DriverEvent::Adopted(found)), out);
         node
     }

@@ -40,6 +40,9 @@ impl Node {
                 self.on_start_failed(alloc, attempt, failure, now, wall, out);
             }
             DriverEvent::Fetched { alloc, image, outcome } => self.on_fetched(alloc, &image, outcome, now, wall),
+            DriverEvent::Attached { alloc, attempt, address, outcome } => {
+                self.on_attached((alloc, attempt, address), outcome, now, wall, out);
+            }
             DriverEvent::Exited { alloc, attempt, exit } => self.on_exited(alloc, attempt, exit, now, wall, out),
             DriverEvent::Probed { alloc, token, outcome } => self.on_tried(alloc, token, &outcome, now, wall),
             DriverEvent::Used { alloc, used } => self.on_used(alloc, used, now),
@@ -279,6 +282,8 @@ impl Node {
             return;
         };
         own.joined = peers;
+        let has_address = self.assign_address(id, now);
+        let Some(own) = self.owned.map.get_mut(&id).filter(|_| has_address) else { return };
         own.step(Cue::Start);
         own.attempt = own.attempt.saturating_add(1);
         own.resends = 0;
@@ -306,6 +311,7 @@ impl Node {
             host_ips: spec.host_ips.clone(),
             address: self.config.header.service_address,
             second_address: self.config.header.second_address,
+            network_address: own.start_address(),
             limits: spec.limits,
             pids_limit: spec.pids_limit,
             devices: device_numbers(&own.record, &self.config.header),

@@ -70,6 +70,17 @@ impl Owned {
         own.peers().map(select).collect()
     }
 
+    /// The allocation of `peer` in whose network namespace `own` runs.
+    pub(crate) fn namespace_owner<'a>(&'a self, own: &'a Own, peer: &'a ServiceName) -> Option<&'a Own> {
+        if let Some(run) = own.joined.get(peer) {
+            return self.map.get(&run.alloc);
+        }
+        // After an agent restart it is unknown which run an allocation has joined.
+        let (ours, running) = (&own.record, self.of_peer(own, peer).map(|(_, other)| other).filter(|it| it.may_run()));
+        running
+            .max_by_key(|other| (other.record.address == ours.address, other.record.replica.slot == ours.replica.slot))
+    }
+
     /// The first peer that a running allocation has lost, or that a pending one waits for in vain.
     pub(crate) fn lost_peer<'a>(&'a self, own: &'a Own) -> Option<&'a ServiceName> {
         let is_there = |peer: &ServiceName, shared: Shared| {

@@ -35,7 +35,7 @@ impl Node {
         // The wall clock may be set at any moment; waves are judged, and homes given up, whenever there is work.
         let is_settled = self.owned.vacant.is_empty() && self.owned.occupied.is_empty();
         let is_timed = !self.draining.has_deadline() && self.waves.is_empty() && is_settled;
-        is_ordinary && is_done && is_timed
+        is_ordinary && is_done && is_timed && self.is_network_at_rest()
     }
 
     fn work_on(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
@@ -55,6 +55,7 @@ impl Node {
         self.tend_waves(now, wall);
         self.drop_expired_tokens(now, wall);
         self.drop_old_orders(now, wall);
+        self.update_network(now, wall, out);
         self.end_what_came_back(now);
         self.leave_when_empty(now, wall, out);
         self.flush_staged(now, wall);
@@ -96,6 +97,7 @@ impl Node {
             self.share.look_at.filter(|_| self.start.is_adopted() && !self.failed && self.leaving.is_none()),
             self.jobs.next().filter(|_| self.start.is_adopted() && !self.failed && self.leaving.is_none()),
             self.crons.next(now, wall),
+            self.network_deadline(now),
             self.own_at.filter(|_| self.start.is_adopted() && !self.failed && !self.left),
             leaving,
         ];

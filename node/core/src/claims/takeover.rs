@@ -454,12 +454,14 @@ impl Node {
         header.rebalancing_since = self.config.header.rebalancing_since;
         header.second_address = self.config.header.second_address;
         header.flaps = self.config.header.flaps;
+        self.network.complete(&mut header);
         if header == self.config.header {
             self.config.header = header;
             return;
         }
         self.config.header = header;
         self.restate_header();
+        self.drop_addresses_if_outside(now);
         self.names.node(self.me);
         self.mark_all_own();
         self.schedule.sweep(now);

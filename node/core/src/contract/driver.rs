@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::{IpAddr, SocketAddr};
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -39,6 +39,16 @@ pub enum DriverCommand {
         image: String,
         /// False if the node may only look whether it has the image.
         may_pull: bool,
+    },
+    /// Give a running container this address in the service network, and disconnect it from every other network.
+    /// Answered by `Attached`. Repeating it is harmless.
+    Attach {
+        /// Which.
+        alloc: AllocId,
+        /// Which run of it.
+        attempt: u32,
+        /// The new address.
+        address: Ipv4Addr,
     },
     /// Its keeper shall kill it then, and no earlier. Not answered; who runs nothing under it ignores this.
     Extend {
@@ -110,6 +120,8 @@ pub struct StartSpec {
     pub address: IpAddr,
     /// And the one of the other family, if its node has one.
     pub second_address: Option<IpAddr>,
+    /// The container's own address in the service network; none if it runs outside or in another network namespace.
+    pub network_address: Option<Ipv4Addr>,
     /// Bounds to enforce; zero means none.
     pub limits: Resources,
     /// Processes and threads at most; zero means no bound.
@@ -224,6 +236,17 @@ pub enum DriverEvent {
         /// How far.
         outcome: FetchOutcome,
     },
+    /// The answer to `Attach`.
+    Attached {
+        /// As in the command.
+        alloc: AllocId,
+        /// As in the command.
+        attempt: u32,
+        /// As in the command.
+        address: Ipv4Addr,
+        /// Whether the container has the address now. The error is one line for people.
+        outcome: Result<(), String>,
+    },
     /// It ended; nothing of it is left running.
     Exited {
         /// Which.
@@ -282,6 +305,8 @@ pub struct Adopted {
     pub attempt: u32,
     /// Its own address, if it has one.
     pub instance: Option<IpAddr>,
+    /// Its address in the service network; none if it has none, or has two since a move was cut short.
+    pub network_address: Option<Ipv4Addr>,
     /// How it ended, if it did while no agent watched.
     pub exit: Option<Exit>,
 }

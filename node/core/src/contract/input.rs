@@ -1,12 +1,14 @@
 //! Everything that can happen to a node.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{Asker, NodeHeader};
 use dunlin_gossip::wire::WireVersion;
+use ipnet::Ipv4Net;
 
 use super::{DriverEvent, Request, RequestId};
 use crate::poison::AtHand;
@@ -51,4 +53,15 @@ pub enum Input {
     Driver(DriverEvent),
     /// What the node says of itself changed (capacity, addresses, drivers, labels).
     Host(Box<NodeHeader>),
+    /// The host's routes, at the start and at each change. The node claims no subnet and chooses no pools before the first.
+    Routes(Box<RouteReport>),
+}
+
+/// What the service network has to keep clear of on this host.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RouteReport {
+    /// The host's IPv4 routes and the networks of its interfaces, without dunlin's own. Default routes are ignored.
+    pub routes: Vec<Ipv4Net>,
+    /// The range that the operator wants for the pools. It counts only while the cluster has none.
+    pub wished_pool: Option<Ipv4Net>,
 }

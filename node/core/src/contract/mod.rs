@@ -15,9 +15,10 @@ pub use driver::{
 };
 pub(crate) use event::outcome_text;
 pub use event::{
-    AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NodeEvent, RefusalEvent, TrustEvent,
+    AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
+    TrustEvent,
 };
-pub use input::{Input, NodeConfig};
+pub use input::{Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId, RolloutOrder,

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 /// `dunlin run` calls this, and eight hexadecimal digits, what nobody gave a name. Of what has ended under such names a stack
@@ -232,6 +233,11 @@ pub enum Request {
         ack: Ack,
         /// After which time to answer with what is known.
         timeout: Duration,
+    },
+    /// Move the service network to another range. Containers and services get new addresses.
+    SetNetworkPool {
+        /// The range for both pools.
+        range: Ipv4Net,
     },
     /// Say goodbye to the flock (an orderly shutdown of the node, not of the agent).
     Leave,

@@ -82,6 +82,7 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
         revision: alloc.revision.to_string(),
         epoch: alloc.epoch.0,
         endpoint: ports::endpoints(view, alloc),
+        network_address: alloc.address.filter(|_| alloc.holds_room()).map(|address| address.to_string()),
         closed_addresses: ports::closed_addresses(view, at, alloc),
         cpu_reserved_milli: reservation.cpu_milli,
         memory_reserved_bytes: reservation.memory_bytes,
@@ -99,6 +100,7 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
             .or(leaves)
             .or_else(|| held_back(node, at, alloc))
             .or_else(|| follows(node, at, alloc))
+            .or_else(|| super::network::lacks_address(view, at, alloc))
             .unwrap_or_else(|| stays(node, at, alloc)),
     }
 }
@@ -122,6 +124,7 @@ fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
         revision: end.revision.to_string(),
         epoch: end.epoch.0,
         endpoint: Vec::new(),
+        network_address: None,
         closed_addresses: Vec::new(),
         cpu_reserved_milli: 0,
         memory_reserved_bytes: 0,
@@ -146,6 +149,7 @@ fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[St
         revision: force.revision.to_string(),
         epoch: 0,
         endpoint: Vec::new(),
+        network_address: None,
         closed_addresses: Vec::new(),
         cpu_reserved_milli: force.service.spec.reservation.cpu_milli,
         memory_reserved_bytes: force.service.spec.reservation.memory_bytes,

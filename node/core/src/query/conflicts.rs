@@ -101,6 +101,10 @@ pub fn conflict_named(node: &Node, text: &str) -> Vec<(String, RecordId)> {
 
 /// The versions of a register: of equal values the newest only.
 fn row(node: &Node, winner: &Record, siblings: &[Record]) -> Option<ConflictRow> {
+    // The service network merges its registers by itself.
+    if matches!(winner.id().kind, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) {
+        return None;
+    }
     let merged = match winner.id().kind {
         Kind::NODE_ORDERS => merged_orders(siblings).map(ordered),
         Kind::ROLLOUT => {

@@ -13,6 +13,7 @@ mod flock;
 mod logs;
 pub(crate) mod miss;
 mod named;
+mod network;
 mod ports;
 mod rollouts;
 mod rows;
@@ -39,6 +40,7 @@ pub use directories::is_directory_needed;
 pub use flock::{Flock, FlockNode, FlockService, flock};
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
 pub use named::{NamedRow, named};
+pub use network::{NetworkHostRow, NetworkMemberRow, NetworkReplicaRow, NetworkReport, NetworkRow, network};
 pub use rollouts::{FailureRow, RevisionRow, RolloutRow, WriteRow, rollouts, with_followers};
 pub use rows::{
     AllocationRow, MemberCounts, ModelObject, NodeRow, RunRow, ServiceRow, StackRow, StatusRow, TokenRow, WaveNodeRow,

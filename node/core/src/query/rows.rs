@@ -140,6 +140,8 @@ pub struct AllocationRow {
     pub epoch: u64,
     /// Where it is reached, as `address:port/protocol`.
     pub endpoint: Vec<String>,
+    /// Its address in the service network.
+    pub network_address: Option<String>,
     /// Public addresses of its host on which its fixed ports stay closed.
     pub closed_addresses: Vec<String>,
     /// What counts against its node: thousandths of a CPU.

@@ -95,7 +95,7 @@ impl Node {
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.deployment(&stack, services, &policies, waves, &options, wall)?;
-                self.write(asked(warnings), batch, Keep { ack, timeout }, now, wall)
+                self.write(asked(warnings), self.with_virtual_addresses(batch, wall), Keep { ack, timeout }, now, wall)
             }
             Request::Add { service, specification, ack, timeout } => {
                 self.add((id, asker), &service, &specification, Keep { ack, timeout }, now, wall)
@@ -149,6 +149,9 @@ impl Node {
                 let batch = self.housing(&volume, node, stack, wall)?;
                 self.write(asked(Vec::new()), batch, Keep { ack, timeout }, now, wall)
             }
+            Request::SetNetworkPool { range } => {
+                self.write(asked(Vec::new()), self.pool_change(range, wall)?, SOON, now, wall)
+            }
             Request::Leave => self.leave(id, now),
         }
     }
@@ -174,7 +177,7 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         let (batch, warnings) = self.addition(service, specification, wall)?;
-        self.write(Asked { id, asker, warnings }, batch, keep, now, wall)
+        self.write(Asked { id, asker, warnings }, self.with_virtual_addresses(batch, wall), keep, now, wall)
     }
 
     fn exclude(&mut self, id: RequestId, node: NodeId, keep: Keep, now: Instant, wall: Wall) -> Result<(), Reply> {

@@ -17,6 +17,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Duration;
 
 use crate::jobs::cron::{Dates, is_ever};
+use crate::network;
 use crate::placement::{self, Candidate, Misfit, Waiting, device};
 use crate::text::{bytes, cpus};
 use crate::view;
@@ -29,6 +30,7 @@ pub(crate) fn check(
 ) -> Result<Vec<String>, String> {
     let mut faults = Vec::new();
     let mut warnings = Vec::new();
+    let has_network = network::warnings::is_everywhere(nodes);
     if services.len() > MAX_SERVICES {
         faults.push(format!("{} services; a stack has at most {MAX_SERVICES}: split it", services.len()));
     }
@@ -42,8 +44,11 @@ pub(crate) fn check(
         shape(&key, &service.spec, &mut faults);
         job(&key, service, &mut faults, &mut warnings);
         placeable(&key, &service.spec, nodes, &mut warnings);
-        nameless(&key, service, &mut warnings);
+        if !has_network {
+            nameless(&key, service, &mut warnings);
+        }
     }
+    warnings.extend(network::warnings::missing_on(stack, services, nodes));
     if faults.is_empty() { Ok(warnings) } else { Err(faults.join("\n")) }
 }
 

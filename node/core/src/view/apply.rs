@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::net::Ipv4Addr;
 
 use dunlin_gossip::hash::hash64;
 use dunlin_gossip::hlc::Hlc;
@@ -73,6 +74,15 @@ pub(crate) enum Change {
         /// It had one with data.
         had_data: bool,
     },
+    /// A service has another virtual address.
+    VirtualAddress {
+        /// Whose.
+        service: ServiceKey,
+        /// The old address.
+        from: Ipv4Addr,
+        /// The new address.
+        to: Ipv4Addr,
+    },
     /// The record's meaning could not be read.
     Unreadable,
     /// The record's meaning is left out.
@@ -105,6 +115,9 @@ impl View {
             (Class::OneWriter, Kind::VERDICT),
             (Class::ManyWriters, Kind::NODE_ORDERS),
             (Class::ManyWriters, Kind::VOLUME),
+            (Class::ManyWriters, Kind::NETWORK_POOLS),
+            (Class::ManyWriters, Kind::VIRTUAL_ADDRESS),
+            (Class::ManyWriters, Kind::RESTING_SUBNET),
             (Class::OneWriter, Kind::ALLOCATION),
             (Class::OneWriter, Kind::REFUSAL),
             // Only for its stamp.
@@ -167,6 +180,9 @@ impl View {
             (Class::ManyWriters, Kind::TOKEN) => self.apply_token(id, record),
             (Class::ManyWriters, Kind::NODE_ORDERS) => self.apply_orders(state, id),
             (Class::ManyWriters, Kind::VOLUME) => self.apply_volume(state, id),
+            (Class::ManyWriters, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) => {
+                self.apply_network(state, id)
+            }
             (Class::OneWriter, Kind::HEADER) => self.apply_header(id, record),
             (Class::OneWriter, Kind::ALLOCATION) => self.apply_allocation(id, record),
             (Class::OneWriter, Kind::REFUSAL) => self.apply_refusal(id, record, now, wall),

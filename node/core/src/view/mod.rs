@@ -9,6 +9,7 @@ mod cron;
 mod damage;
 mod dependency;
 mod job;
+pub(crate) mod network;
 mod node;
 mod orders;
 mod peers;
@@ -106,6 +107,7 @@ pub struct View {
     /// Those of them that are drained.
     drained: BTreeSet<NodeId>,
     volumes: BTreeMap<VolumeName, Home>,
+    addressing: network::Addressing,
     stamps: BTreeSet<Hlc>,
     pub(crate) skip: Skip,
     /// Registers of which the disk held a damaged record that nothing has replaced yet, with its stamp.
@@ -146,6 +148,7 @@ impl View {
             orders: BTreeMap::new(),
             drained: BTreeSet::new(),
             volumes: BTreeMap::new(),
+            addressing: network::Addressing::default(),
             stamps: BTreeSet::new(),
             skip: Skip::default(),
             damaged: BTreeMap::new(),
@@ -454,6 +457,7 @@ impl View {
         {
             self.drop_claim(node, id, &old.replica);
         }
+        self.note_network_allocation(before.as_deref(), alloc.as_deref());
         if let Some(new) = alloc {
             self.note_begun(&new);
             self.put_claim(node, id, new);

@@ -177,7 +177,9 @@ impl View {
 
     /// Remembers what membership says of a node; what it said before.
     pub(crate) fn set_member(&mut self, node: NodeId, state: MemberState) -> Option<MemberState> {
-        let before = self.known_mut(node).state.replace(state);
+        let known = self.known_mut(node);
+        let (before, has_allocations) = (known.state.replace(state), !known.allocations.is_empty());
+        self.addressing.note_member(before, state, has_allocations);
         match state {
             MemberState::Alive | MemberState::Suspect => self.absent.remove(&node),
             MemberState::Down | MemberState::Left => self.absent.insert(node),

@@ -93,6 +93,8 @@ impl View {
         if self.nodes.get(&node).is_some_and(|known| known.stated == stated) {
             return false;
         }
+        let before = self.nodes.get(&node).and_then(|known| known.stated());
+        self.addressing.note_header(node, before, stated.as_deref());
         self.show_header(node, stated);
         true
     }

@@ -113,6 +113,7 @@ impl View {
         }
         changes.iter().for_each(|change| self.recount(&change.service));
         changes.iter().for_each(|change| self.note_rules(&change.service));
+        changes.iter().for_each(|change| self.note_network_service(change));
         for ServiceChange { service, before } in &changes {
             self.note_follower(service, before.as_ref().map(|before| before.revision));
         }

@@ -14,6 +14,7 @@ mod holddown;
 mod jobs;
 mod learning;
 mod naming;
+mod network;
 mod orders;
 mod peers;
 mod placing;

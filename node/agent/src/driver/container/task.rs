@@ -93,7 +93,7 @@ impl Container {
                 self.save_running().await;
             }
         }
-        (self, Adopted { alloc, attempt, instance: None, exit })
+        (self, Adopted { alloc, attempt, instance: None, network_address: None, exit })
     }
 
     /// Takes over a container that runs.

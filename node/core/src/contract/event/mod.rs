@@ -7,6 +7,7 @@ mod allocation;
 mod claim;
 mod desired;
 mod member;
+mod network;
 mod node;
 mod refusal;
 mod trust;
@@ -23,6 +24,7 @@ pub use claim::ClaimEvent;
 pub use desired::DesiredEvent;
 pub(crate) use desired::outcome_text;
 pub use member::MemberEvent;
+pub use network::NetworkEvent;
 pub use node::NodeEvent;
 pub use refusal::RefusalEvent;
 pub use trust::TrustEvent;
@@ -132,6 +134,8 @@ event_kinds! {
     "refusal" => Refusal(RefusalEvent),
     /// Tokens, certificates and rejected peers.
     "trust" => Trust(TrustEvent),
+    /// Subnets and addresses of the service network.
+    "network" => Network(NetworkEvent),
     /// The node itself: disk, clock, drivers.
     "node" => Node(NodeEvent),
 }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use dunlin_core::Node;
 use dunlin_core::contract::{
     Ack, Adopted, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output, Outputs,
-    ProbeOutcome, Reply, Request, RequestId, StartFailure, StartSpec,
+    ProbeOutcome, Reply, Request, RequestId, RouteReport, StartFailure, StartSpec,
 };
 use dunlin_core::poison::AtHand;
 use dunlin_core::query::{self, AllocationRow};
@@ -28,6 +28,7 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, Record, RecordId, Stamp, WireVersion, codec};
 use dunlin_names::{Answer, Data, Fqdn, NameChange, Standing, Wanted, Zone};
+use dunlin_network::NetworkMap;
 
 const EPOCH_MS: u64 = 1_700_000_000_000;
 const LATENCY: Duration = Duration::from_millis(1);
@@ -81,6 +82,14 @@ pub(crate) struct Host {
     pub(crate) ahead: Duration,
     /// Its next agent hears that the one before did not end in order.
     pub(crate) crashed: bool,
+    /// What its agent reports about the host's routes.
+    pub(crate) routes: RouteReport,
+    /// Its engine refuses to give a running container another address.
+    pub(crate) refuses_attach: bool,
+    /// The network's map at its agent's last announcement.
+    pub(crate) map: Option<NetworkMap>,
+    /// How many announcements there were.
+    pub(crate) announcements: usize,
     /// Hashes of records whose meaning its next agent leaves out.
     pub(crate) skip: BTreeSet<u64>,
 }
@@ -168,6 +177,11 @@ fn roster(n: usize) -> Record {
 impl Flock {
     /// So many nodes, started, joined and synced.
     pub(crate) fn new(nodes: usize) -> Self {
+        Self::prepared(nodes, |_, _| {})
+    }
+
+    /// Like [`Flock::new`], with hosts that are changed before their first boot.
+    pub(crate) fn prepared(nodes: usize, prepare: impl Fn(usize, &mut Host)) -> Self {
         let mut flock = Self {
             hosts: Vec::new(),
             now: Instant::from_millis(1_000),
@@ -217,8 +231,13 @@ impl Flock {
                 last_words: None,
                 ahead: Duration::ZERO,
                 crashed: false,
+                routes: RouteReport::default(),
+                refuses_attach: false,
+                map: None,
+                announcements: 0,
                 skip: BTreeSet::new(),
             });
+            prepare(n, &mut flock.hosts[n]);
         }
         (0..nodes).for_each(|n| flock.boot(n));
         flock.until("all are synced and see each other", 20, |f| {
@@ -260,11 +279,15 @@ impl Flock {
         };
         let mut out = Outputs::default();
         host.node = Some(Node::new(config, boot, Seed(n as u64), now, wall, &mut out));
-        let found = host.running.iter().map(|(alloc, spec)| (*alloc, spec.attempt, None));
-        let ended = host.ended.iter().map(|(alloc, (attempt, exit))| (*alloc, *attempt, Some(*exit)));
-        let found =
-            found.chain(ended).map(|(alloc, attempt, exit)| Adopted { alloc, attempt, instance: None, exit }).collect();
+        let found = host.running.iter().map(|(alloc, spec)| (*alloc, spec.attempt, spec.network_address, None));
+        let ended = host.ended.iter().map(|(alloc, (attempt, exit))| (*alloc, *attempt, None, Some(*exit)));
+        let adopted =
+            |(alloc, attempt, network_address, exit)| Adopted { alloc, attempt, instance: None, network_address, exit };
+        let found = found.chain(ended).map(adopted).collect();
+        let routes = host.header.network.is_some().then(|| Input::Routes(Box::new(host.routes.clone())));
+        host.map = None;
         self.outputs(n, out);
+        routes.into_iter().for_each(|routes| self.later(n, Duration::ZERO, routes));
         self.later(n, self.look_around, Input::Driver(DriverEvent::Adopted(found)));
     }
 
@@ -390,8 +413,15 @@ impl Flock {
                 Output::Reply(id, reply) => assert!(self.replies.insert(id, reply).is_none(), "{id:?} answered twice"),
                 Output::Driver(command) => self.driver(n, command),
                 Output::Names(change) => self.name(n, *change),
+                Output::NetworkChanged => {
+                    self.hosts[n].map = self.hosts[n].node.as_ref().and_then(Node::network_map);
+                    self.hosts[n].announcements += 1;
+                }
                 Output::Event(event) => self.hosts[n].events.push(*event),
             }
+        }
+        if let Some(node) = &self.hosts[n].node {
+            assert_eq!(node.network_map(), self.hosts[n].map, "the map of n{n} changed without an announcement");
         }
     }
 
@@ -548,6 +578,11 @@ impl Flock {
                 let well = !host.unhealthy && !host.deaf.contains(&trial.address);
                 let outcome = if well { ProbeOutcome::Passed } else { ProbeOutcome::Failed("503".to_string()) };
                 DriverEvent::Probed { alloc, token, outcome }
+            }
+            DriverCommand::Attach { alloc, attempt, address } => {
+                let container = host.running.get_mut(&alloc).filter(|_| !host.refuses_attach);
+                let outcome = container.map(|spec| spec.network_address = Some(address)).ok_or("refused".to_string());
+                DriverEvent::Attached { alloc, attempt, address, outcome }
             }
             DriverCommand::Extend { .. } => return,
             DriverCommand::Clear { alloc } => return host.over.push(alloc),

@@ -1,0 +1,72 @@
+//! Events of kind `network`: subnets and addresses of the service network.
+
+use alloc::string::String;
+use core::fmt;
+use core::net::Ipv4Addr;
+
+use dunlin_gossip::contract::NoticeLevel;
+use dunlin_gossip::time::Duration;
+use ipnet::Ipv4Net;
+
+use crate::contract::codes::coded_enum;
+
+coded_enum! {
+    /// A change in the service network.
+    pub enum NetworkEvent {
+        /// The node claimed a subnet for its containers.
+        "subnet-claimed" => SubnetClaimed { subnet: Ipv4Net },
+        /// Another node has the better claim on the node's subnet, or the cluster has another pool.
+        "subnet-lost" => SubnetLost { subnet: Ipv4Net, to: Option<String> },
+        /// A running container got a new address.
+        "container-moved" => Moved { address: Ipv4Addr },
+        /// A running container could not be given a new address.
+        "container-move-failed" => MoveFailed { address: Ipv4Addr, error: String, retry_in: Duration },
+        /// A service has another virtual address.
+        "virtual-address-changed" => VirtualAddressChanged { from: Ipv4Addr, to: Ipv4Addr },
+        /// The cluster's pools overlap a route of the node's host.
+        "route-overlaps" => RouteOverlaps { route: Ipv4Net },
+        /// Every default pool overlaps a route of the node's host.
+        "no-free-pool" => NoFreePool,
+        /// The node needs a subnet and finds none.
+        "no-free-subnet" => NoFreeSubnet { pool: Ipv4Net },
+        /// A service needs a virtual address and none is free.
+        "no-free-virtual-address" => NoFreeVirtualAddress { pool: Ipv4Net },
+    }
+}
+
+impl NetworkEvent {
+    pub(super) const fn level(&self) -> NoticeLevel {
+        match self {
+            Self::SubnetClaimed { .. } | Self::Moved { .. } => NoticeLevel::Info,
+            Self::SubnetLost { .. }
+            | Self::MoveFailed { .. }
+            | Self::VirtualAddressChanged { .. }
+            | Self::RouteOverlaps { .. } => NoticeLevel::Warn,
+            Self::NoFreePool | Self::NoFreeSubnet { .. } | Self::NoFreeVirtualAddress { .. } => NoticeLevel::Error,
+        }
+    }
+}
+
+impl fmt::Display for NetworkEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const REMEDY: &str = "choose another range with `dunlin network pool CIDR`";
+        match self {
+            Self::SubnetClaimed { subnet } => write!(f, "claimed the subnet {subnet}"),
+            Self::SubnetLost { subnet, to: Some(node) } => write!(f, "lost the subnet {subnet} to {node}"),
+            Self::SubnetLost { subnet, to: None } => write!(f, "lost the subnet {subnet}, which is outside the pool"),
+            Self::Moved { address } => write!(f, "moved to the address {address}"),
+            Self::MoveFailed { address, error, retry_in } => {
+                write!(f, "could not move to {address}, next try in {} s: {error}", retry_in.as_secs())
+            }
+            Self::VirtualAddressChanged { from, to } => {
+                write!(f, "has the virtual address {to} instead of {from}; restart clients that keep the old one")
+            }
+            Self::RouteOverlaps { route } => write!(f, "the service network overlaps the route to {route}; {REMEDY}"),
+            Self::NoFreePool => write!(f, "every default pool overlaps a route of this host; {REMEDY}"),
+            Self::NoFreeSubnet { pool } => {
+                write!(f, "no subnet of {pool} is free here, so containers run outside the service network; {REMEDY}")
+            }
+            Self::NoFreeVirtualAddress { pool } => write!(f, "no virtual address of {pool} is free; {REMEDY}"),
+        }
+    }
+}

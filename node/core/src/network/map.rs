@@ -1,0 +1,106 @@
+//! Builds the network's map from the view. The cost is linear in hosts and replicas.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Allocation, PortSpec, ServiceKey, ServiceSpec};
+use dunlin_network::{Host, Location, Membership, NetworkMap, PortAlias, Replica, Service};
+
+use super::Namespace;
+use crate::view::network::{readiness, subnet_claims};
+use crate::view::{Known, View};
+
+/// A deploy refuses cycles of `network_mode: service:`, but a rollback of one service can close one.
+const MAX_PEER_CHAIN: usize = 8;
+
+/// The whole map; none while the cluster has no pools.
+pub(crate) fn build(view: &View) -> Option<NetworkMap> {
+    let pools = view.addressing().pools?;
+    let hosts = view.nodes().iter().filter_map(|(node, known)| Some((*node, host(view, *node, known)?))).collect();
+    let mut services: BTreeMap<ServiceKey, Service> = BTreeMap::new();
+    for key in view.services().keys() {
+        services.insert(key.clone(), service(view, key));
+    }
+    for key in view.allocated_services().filter(|key| !view.services().contains_key(*key)) {
+        let removed = Some(service(view, key)).filter(|service| !service.replicas.is_empty());
+        services.extend(removed.map(|service| (key.clone(), service)));
+    }
+    Some(NetworkMap { pools, hosts, services })
+}
+
+fn host(view: &View, node: NodeId, known: &Known) -> Option<Host> {
+    let header = known.stated()?;
+    let claimed = subnet_claims(Some(header)).iter().map(|claim| claim.subnet);
+    let (subnets, lost_subnets) = claimed.partition(|subnet| view.addressing().owns(node, *subnet));
+    Some(Host {
+        name: header.name.clone(),
+        service_address: header.service_address,
+        addresses: header.addresses.iter().map(core::net::SocketAddr::ip).collect(),
+        tunnel: header.network.as_ref().map(|network| network.tunnel),
+        subnets,
+        lost_subnets,
+        is_down: !view.stands_as(known.state),
+    })
+}
+
+fn service(view: &View, key: &ServiceKey) -> Service {
+    let spec = view.network_spec(key).map(|service| &service.spec);
+    let mut service = spec.map_or_else(Service::default, |spec| Service::new(&key.stack, &spec.networks));
+    let (owner, namespace) = spec.map_or((None, Namespace::Unreachable), |spec| namespace_owner(view, key, spec));
+    if let Some(owner) = owner {
+        // It is a member wherever the owner is. The owner's names and fixed addresses stay the owner's.
+        let joined = |membership: Membership| Membership { is_internal: membership.is_internal, ..Default::default() };
+        let networks = Service::new(&key.stack, &owner.networks).networks.into_iter();
+        service.networks = networks.map(|(name, membership)| (name, joined(membership))).collect();
+    }
+    if namespace == Namespace::Unreachable {
+        service.networks.clear();
+    }
+    if let Some(claim) = view.addressing().won_address(key).filter(|_| namespace.has_address()) {
+        service.virtual_address = Some(claim.address);
+        let ports = spec.filter(|_| claim.has_port_aliases).into_iter().flat_map(|spec| &spec.ports);
+        service.port_aliases = ports.filter_map(port_alias).collect();
+    }
+    let is_on_host = namespace == Namespace::Host;
+    let replicas = view.of_service(key).filter_map(|claim| replica(view, claim, is_on_host));
+    service.replicas = replicas.collect::<Vec<_>>();
+    service.replicas.sort_unstable_by_key(|replica| (replica.slot, replica.node, replica.alloc));
+    service
+}
+
+/// Follows `network_mode: service:` to its end: the peer that owns the namespace, if any, and the kind of that namespace.
+fn namespace_owner<'a>(
+    view: &'a View,
+    key: &ServiceKey,
+    spec: &'a ServiceSpec,
+) -> (Option<&'a ServiceSpec>, Namespace<'a>) {
+    let mut owner = None;
+    for _ in 0..MAX_PEER_CHAIN {
+        let namespace = Namespace::of(&owner.unwrap_or(spec).workload);
+        let Namespace::OfPeer(peer) = namespace else { return (owner, namespace) };
+        let peer = ServiceKey { stack: key.stack.clone(), service: peer.clone() };
+        let Some(peer) = view.network_spec(&peer) else { break };
+        owner = Some(&peer.spec);
+    }
+    (None, Namespace::Unreachable)
+}
+
+fn port_alias(port: &PortSpec) -> Option<PortAlias> {
+    let (published, target) = port.published.zip(port.target)?;
+    (published != target).then_some(PortAlias { protocol: port.protocol, published, target })
+}
+
+fn replica(view: &View, (node, id, alloc): (NodeId, AllocId, &Allocation), is_on_host: bool) -> Option<Replica> {
+    let known = view.nodes().get(&node).filter(|known| view.stands_as(known.state))?;
+    let without_address = if is_on_host { Location::Host } else { Location::Outside };
+    Some(Replica {
+        alloc: id,
+        slot: alloc.replica.slot,
+        node,
+        location: alloc.address.map_or(without_address, Location::Container),
+        readiness: readiness(alloc)?,
+        is_suspect: known.state == Some(MemberState::Suspect),
+    })
+}

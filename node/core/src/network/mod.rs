@@ -1,0 +1,343 @@
+//! The deciding part of the service network: pools, this node's subnets, and the addresses of containers and services.
+//!
+//! [`Network`] reads the view and the node's own containers, and returns [`Effect`]s. `wiring` carries them out on the node.
+//! A node takes part if its agent has put a tunnel into its header. A node that takes no part writes nothing by itself.
+
+pub(crate) mod map;
+mod moves;
+mod namespace;
+mod registers;
+mod subnets;
+pub(crate) mod warnings;
+mod wiring;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+
+use dunlin_gossip::model::{AllocId, Phase, SubnetClaim};
+use dunlin_gossip::state::State;
+use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::wire::{RecordId, codec};
+use dunlin_network::{AddressBook, Pools, subnet_of};
+use ipnet::Ipv4Net;
+
+use crate::allocation::earliest;
+use crate::contract::{NetworkEvent, RouteReport};
+use crate::requests::Batch;
+use crate::view::View;
+
+use moves::Moves;
+pub(crate) use namespace::Namespace;
+use subnets::Subnets;
+
+/// A container waits this long at most for its node's subnet. Then it starts outside the network and is attached later.
+const START_PATIENCE: Duration = Duration::from_secs(10);
+/// The chores wait this long after a change, so that the other records of the same deploy can arrive.
+const CHORES_DELAY: Duration = Duration::from_secs(1);
+/// The chores are looked at again after this time at most, since the wall clock may be set.
+const CHORES_PERIOD: Duration = Duration::from_secs(3_600);
+/// A node looks this often whether an address has finished its rest, or whether it may claim a subnet by now.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// What the network may read.
+pub(crate) struct Context<'a> {
+    pub(crate) view: &'a View,
+    pub(crate) state: &'a State,
+    pub(crate) now: Instant,
+    /// The cluster's time, as far as this node can tell.
+    pub(crate) wall: Wall,
+    /// True once this node holds all that its peers hold. Until then a missing record proves nothing.
+    pub(crate) knows_cluster: bool,
+    /// The time in which a rival's claim on the same subnet would arrive.
+    pub(crate) settle_time: Duration,
+}
+
+/// An allocation of this node that has not ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Container {
+    pub(crate) attempt: u32,
+    pub(crate) phase: Phase,
+    /// The address in its record.
+    pub(crate) address: Option<Ipv4Addr>,
+    /// True if it runs in a network namespace of its own and was not told to stop.
+    pub(crate) is_movable: bool,
+}
+
+/// What the node has to do for the network.
+#[derive(Clone, Debug)]
+pub(crate) enum Effect {
+    /// Put this address into an allocation's record.
+    SetAddress { alloc: AllocId, address: Option<Ipv4Addr> },
+    /// Ask the driver to give a running container this address.
+    Attach { alloc: AllocId, attempt: u32, address: Ipv4Addr },
+    /// Write these registers.
+    Write(Batch),
+    /// Log an event about this node.
+    Report(NetworkEvent),
+    /// Log an event about an allocation.
+    ReportOf(AllocId, NetworkEvent),
+}
+
+/// Where a container starts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Placement {
+    /// At this address.
+    At(Ipv4Addr),
+    /// Outside the network.
+    Outside,
+    /// Not yet: its node is about to get a subnet.
+    Later,
+}
+
+/// This node's part in the service network.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Network {
+    subnets: Subnets,
+    book: AddressBook,
+    moves: Moves,
+    /// The agent's last report; none before the first.
+    routes: Option<RouteReport>,
+    /// Since when containers have been waiting for an address.
+    waiting_since: Option<Instant>,
+    /// When to look again for a subnet, or for addresses of containers that lack one.
+    retry_at: Option<Instant>,
+    chores_at: Option<Instant>,
+    /// The view's version of claims at the last update.
+    seen_claims: u64,
+    /// The version of the map that the agent was told of last.
+    announced: Option<(u64, bool)>,
+    /// Standing problems that were reported. Each is reported again only after it has gone.
+    problems: Problems,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Problems {
+    overlap: Option<Ipv4Net>,
+    lacks_pools: bool,
+    lacks_virtual_addresses: bool,
+}
+
+/// True if this node takes part in the network.
+pub(crate) fn takes_part(view: &View) -> bool {
+    view.nodes().get(&view.me()).and_then(|known| known.stated()).is_some_and(|header| header.network.is_some())
+}
+
+fn is_ours(view: &View, address: Ipv4Addr) -> bool {
+    view.addressing().owns(view.me(), subnet_of(address))
+}
+
+impl Network {
+    /// Starts with the subnets that the boot before claimed.
+    pub(crate) fn new(claims: Vec<SubnetClaim>) -> Self {
+        Self { subnets: Subnets::new(claims), ..Self::default() }
+    }
+
+    /// The subnets for this node's header.
+    pub(crate) fn claims(&self) -> &[SubnetClaim] {
+        self.subnets.claims()
+    }
+
+    /// The host's routes, as far as the agent has reported them.
+    pub(crate) fn routes(&self) -> &[Ipv4Net] {
+        self.routes.as_ref().map_or(&[], |report| &report.routes)
+    }
+
+    pub(crate) fn set_routes(&mut self, report: RouteReport) {
+        self.routes = Some(report);
+    }
+
+    /// Forgets subnets and moves, since the node takes no part any more.
+    pub(crate) fn leave(&mut self) {
+        *self = Self { routes: self.routes.take(), announced: self.announced, ..Self::default() };
+    }
+
+    /// When [`update`](Self::update) has something to do, if nothing else happens.
+    pub(crate) fn next(&self, view: &View, now: Instant) -> Option<Instant> {
+        let changed = (self.seen_claims != view.addressing().claims_version).then_some(now);
+        [changed, self.subnets.next(), self.moves.next(), self.retry_at, self.chores_at]
+            .into_iter()
+            .fold(None, earliest)
+    }
+
+    /// True if [`update`](Self::update) has nothing to do until a record, an allocation or a deadline calls for it.
+    pub(crate) fn is_at_rest(&self, view: &View) -> bool {
+        let is_waiting = self.retry_at.is_some() || self.moves.next().is_some() || self.subnets.is_full();
+        !is_waiting && self.subnets.usable(view).next().is_some()
+    }
+
+    /// Takes over from an earlier agent. `held` are the addresses of its allocations, the newest last. The `others`
+    /// were in use recently, so their rest begins now.
+    pub(crate) fn adopt(&mut self, held: &[Ipv4Addr], others: &[Ipv4Addr], now: Instant, wall: Wall) {
+        others.iter().chain(held).for_each(|address| self.book.continue_after(*address));
+        self.book.set_used(others.iter().chain(held).copied().collect(), now);
+        held.iter().for_each(|address| self.subnets.mark_used(subnet_of(*address), wall));
+    }
+
+    /// Has the driver confirm the address of an adopted container, for which it could not tell one.
+    pub(crate) fn confirm(&mut self, alloc: AllocId, attempt: u32, address: Ipv4Addr, now: Instant) {
+        self.moves.begin(alloc, attempt, address, now);
+    }
+
+    /// Chooses the address of a container that is about to start. It keeps its `previous` one if it can.
+    pub(crate) fn place(&mut self, view: &View, previous: Option<Ipv4Addr>, now: Instant) -> Placement {
+        if !takes_part(view) {
+            return Placement::Outside;
+        }
+        if let Some(address) = previous.filter(|address| is_ours(view, *address)).or_else(|| self.take(view, now)) {
+            return Placement::At(address);
+        }
+        // The next update may have to claim another subnet.
+        self.retry_at = Some(now);
+        let is_hopeless = self.subnets.is_exhausted() || self.problems.lacks_pools;
+        let has_waited = now >= *self.waiting_since.get_or_insert(now) + START_PATIENCE;
+        if is_hopeless || has_waited { Placement::Outside } else { Placement::Later }
+    }
+
+    fn take(&mut self, view: &View, now: Instant) -> Option<Ipv4Addr> {
+        let address = self.book.take(self.subnets.usable(view), now);
+        self.subnets.set_full(address.is_none() && self.subnets.usable(view).next().is_some());
+        self.waiting_since = self.waiting_since.filter(|_| address.is_none());
+        address
+    }
+
+    /// Takes the driver's answer to an [`Effect::Attach`].
+    pub(crate) fn on_attached(
+        &mut self,
+        (alloc, attempt, address): (AllocId, u32, Ipv4Addr),
+        outcome: Result<(), String>,
+        now: Instant,
+    ) -> Vec<Effect> {
+        if !self.moves.is_awaited(alloc, attempt, address) {
+            return Vec::new();
+        }
+        if let Err(error) = outcome {
+            let retry_in = self.moves.retry(alloc, now);
+            return Vec::from([Effect::ReportOf(alloc, NetworkEvent::MoveFailed { address, error, retry_in })]);
+        }
+        self.moves.finish(alloc);
+        let moved = Effect::ReportOf(alloc, NetworkEvent::Moved { address });
+        Vec::from([Effect::SetAddress { alloc, address: Some(address) }, moved])
+    }
+
+    /// Does all that is due on a node that takes part. Afterwards [`claims`](Self::claims) may have changed.
+    pub(crate) fn update(&mut self, context: &Context<'_>, containers: &BTreeMap<AllocId, Container>) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.update_containers(context, containers, &mut effects);
+        self.subnets.review(context, &self.book, &mut effects);
+        self.move_containers(context, containers, &mut effects);
+        // A container that has just got its address makes its subnet a used one.
+        let addresses = containers.values().filter_map(|container| container.address).chain(self.moves.addresses());
+        for subnet in addresses.map(subnet_of).filter(|subnet| self.book.uses(*subnet)) {
+            self.subnets.mark_used(subnet, context.wall);
+        }
+        if let Some((pools, report)) = context.view.addressing().pools.zip(self.routes.as_ref()) {
+            let overlap = pools.overlapping_route(&report.routes);
+            if core::mem::replace(&mut self.problems.overlap, overlap) != overlap {
+                effects.extend(overlap.map(|route| Effect::Report(NetworkEvent::RouteOverlaps { route })));
+            }
+            self.problems.lacks_pools = false;
+            if context.knows_cluster {
+                self.subnets.claim(context, pools, &report.routes, &mut effects);
+            } else {
+                self.retry_at = self.retry_at.or(Some(context.now + RETRY));
+            }
+        }
+        self.do_chores(context, &mut effects);
+        effects
+    }
+
+    /// Frees the addresses of containers that have ended, and lost addresses of those that wait for their next run.
+    fn update_containers(
+        &mut self,
+        context: &Context<'_>,
+        containers: &BTreeMap<AllocId, Container>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (view, now) = (context.view, context.now);
+        let runs = |alloc, attempt| containers.get(&alloc).is_some_and(|it| it.is_movable && it.attempt == attempt);
+        self.moves.prune(runs, |address| is_ours(view, address), now);
+        let mut used: BTreeSet<Ipv4Addr> = self.moves.addresses().collect();
+        for (alloc, container) in containers {
+            let Some(address) = container.address else { continue };
+            if container.phase == Phase::Pending && !is_ours(view, address) {
+                effects.push(Effect::SetAddress { alloc: *alloc, address: None });
+            } else {
+                used.insert(address);
+            }
+        }
+        self.book.set_used(used, now);
+    }
+
+    /// Begins a move for each running container that has no address, or one in a lost subnet.
+    fn move_containers(
+        &mut self,
+        context: &Context<'_>,
+        containers: &BTreeMap<AllocId, Container>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (view, now) = (context.view, context.now);
+        let retry_at = self.retry_at.take().filter(|at| *at > now);
+        for (alloc, container) in containers.iter().filter(|(_, container)| container.is_movable) {
+            if container.address.is_some_and(|address| is_ours(view, address)) || self.moves.contains(*alloc) {
+                continue;
+            }
+            let Some(address) = self.take(view, now) else {
+                self.retry_at = retry_at.or(Some(now + RETRY));
+                break;
+            };
+            self.moves.begin(*alloc, container.attempt, address, now);
+        }
+        self.moves.send_due(now, effects);
+    }
+
+    fn do_chores(&mut self, context: &Context<'_>, effects: &mut Vec<Effect>) {
+        let (view, now) = (context.view, context.now);
+        let version = view.addressing().claims_version;
+        if core::mem::replace(&mut self.seen_claims, version) != version {
+            self.chores_at = earliest(self.chores_at, Some(now + CHORES_DELAY));
+        }
+        let is_due = self.chores_at.take_if(|at| *at <= now).is_some();
+        let pools = view.addressing().pools;
+        if (!is_due && pools.is_some()) || !registers::does_chores(view) {
+            return;
+        }
+        if !context.knows_cluster {
+            self.chores_at = self.chores_at.or(Some(now + CHORES_DELAY));
+            return;
+        }
+        let batch = match pools {
+            Some(pools) => self.maintain_registers(context, pools, effects),
+            None => self.choose_pools(context, effects),
+        };
+        if !batch.is_empty() {
+            // A write that is refused or cut short gets its next try then.
+            self.chores_at = Some(now + CHORES_DELAY);
+            effects.push(Effect::Write(batch));
+        }
+    }
+
+    fn maintain_registers(&mut self, context: &Context<'_>, pools: Pools, effects: &mut Vec<Effect>) -> Batch {
+        let chores = registers::chores(context.view, context.state, pools, context.wall);
+        if !core::mem::replace(&mut self.problems.lacks_virtual_addresses, chores.is_exhausted) && chores.is_exhausted {
+            effects.push(Effect::Report(NetworkEvent::NoFreeVirtualAddress { pool: pools.services }));
+        }
+        self.chores_at = chores.next.map(|end| context.now + end.distance(context.wall).min(CHORES_PERIOD));
+        chores.batch
+    }
+
+    /// Chooses the pools of a cluster that has none: the operator's wish, or the first default that overlaps no route.
+    fn choose_pools(&mut self, context: &Context<'_>, effects: &mut Vec<Effect>) -> Batch {
+        let id = RecordId::network_pools();
+        let Some(report) = self.routes.as_ref().filter(|_| context.state.upcoming_value(&id).is_none()) else {
+            return Batch::new();
+        };
+        let wished = report.wished_pool.and_then(|range| Pools::within(range).ok());
+        let pools = wished.or_else(|| Pools::avoiding(&report.routes));
+        if !core::mem::replace(&mut self.problems.lacks_pools, pools.is_none()) && pools.is_none() {
+            effects.push(Effect::Report(NetworkEvent::NoFreePool));
+        }
+        pools.map(|pools| (id, Some(codec::encode(&pools.to_choice(context.wall, false))))).into_iter().collect()
+    }
+}

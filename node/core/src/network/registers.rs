@@ -1,0 +1,148 @@
+//! Writes the network's registers: virtual addresses with each deploy, and the chores that one node does for all.
+//!
+//! The chores fall to the live node with the lowest id that takes part. Two nodes that both think so do no harm: concurrent
+//! values merge by fixed rules, and the next round writes the merged value.
+
+use alloc::collections::BTreeSet;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::limits::MAX_BATCH;
+use dunlin_gossip::model::{AddressClaim, Service, ServiceKey};
+use dunlin_gossip::state::State;
+use dunlin_gossip::time::{Duration, Wall};
+use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
+use dunlin_network::Pools;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Namespace;
+use crate::requests::Batch;
+use crate::view::network::values;
+use crate::view::{View, service_key};
+
+/// A freed virtual address and the subnet of a removed node rest for this long.
+const REST: Duration = Duration::from_secs(24 * 3_600);
+
+/// True if the chores fall to this node.
+pub(super) fn does_chores(view: &View) -> bool {
+    let mut alive = view.nodes().iter().filter(|(_, known)| known.state == Some(MemberState::Alive));
+    let first = alive.find(|(_, known)| known.stated().is_some_and(|header| header.network.is_some()));
+    first.is_some_and(|(node, _)| *node == view.me())
+}
+
+/// Puts the virtual addresses of the services in a deploy's batch in front of it, so that they arrive first.
+pub(super) fn with_virtual_addresses(view: &View, state: &State, batch: Batch, wall: Wall) -> Batch {
+    let Some(pools) = view.addressing().pools else { return batch };
+    let mut writer = Writer::new(view, state, pools, wall);
+    for (id, payload) in batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED)) {
+        let service = payload.as_ref().and_then(|payload| codec::decode_known::<Service>(payload).ok());
+        let Some((key, (service, _))) = service_key(&id.key).zip(service) else { continue };
+        if Namespace::of(&service.spec.workload).has_address() {
+            writer.keep_address(&key, false);
+        }
+    }
+    // The chores catch up on addresses that do not fit.
+    writer.batch.truncate(MAX_BATCH.saturating_sub(batch.iter().filter(|(_, payload)| payload.is_some()).count()));
+    writer.batch.extend(batch);
+    writer.batch
+}
+
+/// The result of one round of chores.
+pub(super) struct Chores {
+    pub(super) batch: Batch,
+    /// True if a service found no free virtual address.
+    pub(super) is_exhausted: bool,
+    /// When the next rest ends.
+    pub(super) next: Option<Wall>,
+}
+
+/// Gives each service a virtual address, lets freed addresses and subnets rest, and deletes those that have rested.
+pub(super) fn chores(view: &View, state: &State, pools: Pools, wall: Wall) -> Chores {
+    let addressing = view.addressing();
+    let mut writer = Writer::new(view, state, pools, wall);
+    writer.set(RecordId::network_pools(), addressing.choice);
+    for (key, force) in view.services() {
+        if Namespace::of(&force.service.spec.workload).has_address() {
+            writer.keep_address(key, addressing.addresses.claims().get(key).is_none_or(|old| old.has_port_aliases));
+        }
+    }
+    for (key, claim) in addressing.addresses.claims().iter().filter(|(key, _)| !view.is_deployed(key)) {
+        let freed = claim.freed.unwrap_or(wall);
+        let rests = writer.rests(freed);
+        writer.set(RecordId::virtual_address(key), rests.then_some(AddressClaim { freed: Some(freed), ..*claim }));
+    }
+    let resting = addressing.resting.iter().filter(|(subnet, _)| !addressing.released.contains(*subnet));
+    let released = addressing.released.iter().map(|subnet| (subnet, &wall));
+    for (subnet, since) in resting.chain(released) {
+        let rests = writer.rests(*since);
+        writer.set(RecordId::resting_subnet(*subnet), rests.then_some(*since));
+    }
+    // The view does not show a write that is on its way to the disk, and the chores must not undo it.
+    writer
+        .batch
+        .retain(|(id, _)| state.upcoming(id).iter().map(Record::hash).eq(state.siblings(id).iter().map(Record::hash)));
+    writer.batch.truncate(MAX_BATCH);
+    Chores { batch: writer.batch, is_exhausted: writer.is_exhausted, next: writer.next }
+}
+
+/// Collects the writes that bring registers to their wanted values.
+struct Writer<'a> {
+    view: &'a View,
+    state: &'a State,
+    pools: Pools,
+    wall: Wall,
+    batch: Batch,
+    /// The addresses that this batch gives out.
+    taken: BTreeSet<Ipv4Addr>,
+    is_exhausted: bool,
+    next: Option<Wall>,
+}
+
+impl<'a> Writer<'a> {
+    const fn new(view: &'a View, state: &'a State, pools: Pools, wall: Wall) -> Self {
+        Self { view, state, pools, wall, batch: Vec::new(), taken: BTreeSet::new(), is_exhausted: false, next: None }
+    }
+
+    /// Writes a register unless it holds this value and no other. A register that cannot be read is left alone.
+    fn set<T: Serialize + DeserializeOwned + PartialEq>(&mut self, id: RecordId, wanted: Option<T>) {
+        let Some(held) = values::<T>(&self.state.upcoming(&id)) else { return };
+        if held.is_empty() != wanted.is_none() || held.iter().any(|value| Some(value) != wanted.as_ref()) {
+            self.batch.push((id, wanted.as_ref().map(codec::encode)));
+        }
+    }
+
+    /// Keeps the address that a service has won, or claims the first free one in the order of its name's hash.
+    fn keep_address(&mut self, service: &ServiceKey, has_port_aliases: bool) {
+        let won = self.view.addressing().won_address(service).map(|claim| (claim.address, claim.since));
+        let Some((address, since)) = won.or_else(|| Some((self.take_address(service)?, self.wall))) else { return };
+        self.set(
+            RecordId::virtual_address(service),
+            Some(AddressClaim { address, since, has_port_aliases, freed: None }),
+        );
+    }
+
+    fn take_address(&mut self, service: &ServiceKey) -> Option<Ipv4Addr> {
+        if self.is_exhausted {
+            return None;
+        }
+        let table = &self.view.addressing().addresses;
+        let mut order = self.pools.virtual_addresses_in_order(hash64(service.to_string().as_bytes()));
+        let address = order.find(|address| table.owner(*address).is_none() && !self.taken.contains(address));
+        self.is_exhausted = address.is_none();
+        self.taken.extend(address);
+        address
+    }
+
+    /// True if a rest that began at `since` goes on. Its end is noted for the next round.
+    fn rests(&mut self, since: Wall) -> bool {
+        let end = since.plus(REST);
+        if end > self.wall {
+            self.next = Some(self.next.map_or(end, |next| next.min(end)));
+        }
+        end > self.wall
+    }
+}

@@ -1,0 +1,121 @@
+//! This node's claims on subnets: it makes them, notices when it loses one, and drops a lost one once it is empty.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::model::SubnetClaim;
+use dunlin_gossip::time::{Instant, Wall};
+use dunlin_network::{AddressBook, Pools, overlapping_route};
+use ipnet::Ipv4Net;
+
+use super::{Context, Effect};
+use crate::contract::NetworkEvent;
+use crate::view::View;
+
+/// A node claims no more subnets than this. That is room for 4,048 containers, and keeps its header small.
+const MAX_SUBNETS: usize = 16;
+
+/// The subnets that this node claims.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Subnets {
+    /// As the node's header states them, oldest first.
+    claims: Vec<SubnetClaim>,
+    /// New claims, each with the moment by which a rival claim would have arrived. They are not used until then.
+    unsettled: BTreeMap<Ipv4Net, Instant>,
+    /// Lost claims that were reported.
+    lost: BTreeSet<Ipv4Net>,
+    /// True if a container found no free address in the subnets that the node has.
+    is_full: bool,
+    /// True if the last search for a subnet found none.
+    is_exhausted: bool,
+}
+
+impl Subnets {
+    /// Continues with the claims of the boot before.
+    pub(super) fn new(claims: Vec<SubnetClaim>) -> Self {
+        Self { claims, ..Self::default() }
+    }
+
+    pub(super) fn claims(&self) -> &[SubnetClaim] {
+        &self.claims
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(super) const fn is_exhausted(&self) -> bool {
+        self.is_exhausted
+    }
+
+    /// When the next new claim settles.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.unsettled.values().copied().min()
+    }
+
+    /// The subnets from which new containers get addresses.
+    pub(super) fn usable<'a>(&'a self, view: &'a View) -> impl Iterator<Item = Ipv4Net> + 'a {
+        self.owned(view).filter(|subnet| !self.unsettled.contains_key(subnet))
+    }
+
+    fn owned<'a>(&'a self, view: &'a View) -> impl Iterator<Item = Ipv4Net> + 'a {
+        self.claims.iter().map(|claim| claim.subnet).filter(|subnet| view.addressing().owns(view.me(), *subnet))
+    }
+
+    /// Notes that a container has an address in a subnet. If the node has forgotten that subnet, it claims it again.
+    pub(super) fn mark_used(&mut self, subnet: Ipv4Net, wall: Wall) {
+        match self.claims.iter_mut().find(|claim| claim.subnet == subnet) {
+            Some(claim) => claim.was_used = true,
+            None => self.claims.push(SubnetClaim { subnet, since: wall, was_used: true }),
+        }
+    }
+
+    /// Notes whether the last container found an address. If not, and no claim is settling, another subnet is needed.
+    pub(super) fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full && self.unsettled.is_empty();
+    }
+
+    /// Settles new claims, reports lost ones, and drops those that are lost and empty.
+    pub(super) fn review(&mut self, context: &Context<'_>, book: &AddressBook, effects: &mut Vec<Effect>) {
+        let (addressing, me) = (context.view.addressing(), context.view.me());
+        self.unsettled.retain(|_, settles| *settles > context.now);
+        let Some(pools) = addressing.pools else { return };
+        self.claims.retain(|&SubnetClaim { subnet, .. }| {
+            let is_lost = !addressing.owns(me, subnet);
+            if is_lost && self.lost.insert(subnet) {
+                let to = addressing.subnets.owner(subnet).filter(|_| pools.has_subnet(subnet));
+                let to = to.map(|node| crate::text::node_name(context.view, node));
+                effects.push(Effect::Report(NetworkEvent::SubnetLost { subnet, to }));
+                self.unsettled.remove(&subnet);
+            }
+            let is_kept = !is_lost || book.uses(subnet);
+            if !is_lost || !is_kept {
+                self.lost.remove(&subnet);
+            }
+            is_kept
+        });
+    }
+
+    /// Claims the first free subnet of the node's hash order, if the node has none or all are full.
+    pub(super) fn claim(&mut self, context: &Context<'_>, pools: Pools, routes: &[Ipv4Net], effects: &mut Vec<Effect>) {
+        let view = context.view;
+        if !self.is_full && self.owned(view).next().is_some() {
+            self.is_exhausted = false;
+            return;
+        }
+        let is_free =
+            |subnet: &Ipv4Net| view.addressing().is_free(*subnet) && overlapping_route(*subnet, routes).is_none();
+        let has_room = self.owned(view).count() < MAX_SUBNETS;
+        let found = has_room.then(|| pools.subnets_in_order(hash64(&view.me().0)).find(is_free)).flatten();
+        let was_exhausted = core::mem::replace(&mut self.is_exhausted, found.is_none());
+        if let Some(subnet) = found {
+            self.claims.push(SubnetClaim { subnet, since: context.wall, was_used: false });
+            self.unsettled.insert(subnet, context.now + context.settle_time);
+            self.is_full = false;
+            effects.push(Effect::Report(NetworkEvent::SubnetClaimed { subnet }));
+        } else if !was_exhausted {
+            effects.push(Effect::Report(NetworkEvent::NoFreeSubnet { pool: pools.containers }));
+        }
+    }
+}

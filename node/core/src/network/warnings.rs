@@ -1,0 +1,38 @@
+//! What a deploy says about nodes that take no part in the service network.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{Service, ServiceName, ServiceNetworks, StackName};
+
+use super::Namespace;
+use crate::placement::Candidate;
+use crate::requests::listed;
+
+/// True if all of these nodes take part, so that every name leads to its replicas whether or not they publish ports.
+pub(crate) fn is_everywhere(nodes: &[Candidate<'_>]) -> bool {
+    !nodes.is_empty() && nodes.iter().all(|node| node.header.network.is_some())
+}
+
+/// The warning for a stack whose containers need the network, in a cluster where some nodes lack it.
+pub(crate) fn missing_on(
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+    nodes: &[Candidate<'_>],
+) -> Option<String> {
+    let mut containers = services.values().filter(|service| Namespace::of(&service.spec.workload) == Namespace::Own);
+    let relies_on_it =
+        containers.any(|service| services.len() > 1 || service.spec.networks != ServiceNetworks::default());
+    let without = nodes.iter().filter(|node| relies_on_it && node.header.network.is_none());
+    let mut names: Vec<String> = without.map(|node| node.header.name.to_string()).collect();
+    names.sort_unstable();
+    (!names.is_empty()).then(|| {
+        format!(
+            "stack {stack}: no service network on {}, so containers there reach published ports only and are not \
+             isolated; `dunlin doctor` there says why",
+            listed(names)
+        )
+    })
+}

@@ -1,0 +1,253 @@
+//! Connects the [`Network`] to its node: gives it what it reads, and carries out its effects. Nothing is decided here.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AllocId, Allocation, NodeHeader, Phase};
+use dunlin_gossip::state::State;
+use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::wire::{Record, RecordId, codec};
+use dunlin_network::{NetworkMap, Pools};
+use ipnet::Ipv4Net;
+
+use super::{Container, Context, Effect, Namespace, Network, Placement, map, registers};
+use crate::allocation::Own;
+use crate::contract::{Adopted, DriverCommand, Output, Outputs, ProblemKind, Reply};
+use crate::engine::Node;
+use crate::requests::{Batch, problem};
+use crate::view::network::subnet_claims;
+
+/// A new subnet is used after this time at the latest.
+const LONGEST_SETTLE: Duration = Duration::from_secs(2);
+/// A container that waits for its node's subnet asks again after this time.
+const START_RETRY: Duration = Duration::from_millis(100);
+
+impl Network {
+    /// Starts from the header that the boot before has left on the disk, and puts its subnets into the new header.
+    pub(crate) fn load(state: &State, me: NodeId, header: &mut NodeHeader) -> Self {
+        let before = state.value(&RecordId::header(me)).and_then(Record::header);
+        let mut network = Self::new(subnet_claims(before.map(|header| &**header)).to_vec());
+        network.complete(header);
+        network
+    }
+
+    /// Puts this node's subnets into a header from the agent.
+    pub(crate) fn complete(&mut self, header: &mut NodeHeader) {
+        match &mut header.network {
+            Some(network) => network.subnets = self.claims().to_vec(),
+            None => self.leave(),
+        }
+    }
+}
+
+impl Own {
+    fn namespace(&self) -> Option<Namespace<'_>> {
+        self.spec().map(|spec| Namespace::of(&spec.workload))
+    }
+
+    fn container(&self) -> Container {
+        let Allocation { phase, address, .. } = self.record;
+        let runs = matches!(phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) && !self.killing;
+        Container {
+            attempt: self.attempt,
+            phase,
+            address,
+            is_movable: runs && self.namespace() == Some(Namespace::Own),
+        }
+    }
+
+    /// The address for the driver. A container in a peer's namespace gets its address from there.
+    pub(crate) fn start_address(&self) -> Option<Ipv4Addr> {
+        self.record.address.filter(|_| self.namespace() == Some(Namespace::Own))
+    }
+}
+
+impl Node {
+    /// Everything that this node knows about the service network. The cost is linear in hosts and replicas.
+    ///
+    /// None while the cluster has no pools, and until the driver has told which containers run here.
+    #[must_use]
+    pub fn network_map(&self) -> Option<NetworkMap> {
+        self.start.is_adopted().then(|| map::build(&self.view)).flatten()
+    }
+
+    /// Says that the map has changed, in front of the outputs from position `first` on.
+    pub(crate) fn announce_map(&mut self, first: usize, out: &mut Outputs) {
+        let addressing = self.view.addressing();
+        // Nodes that nobody has heard of count as down when the grace of the boot ends.
+        let version = addressing.pools.map(|_| (addressing.map_version, self.view.grace));
+        if self.start.is_adopted() && core::mem::replace(&mut self.network.announced, version) != version {
+            out.list.insert(first.min(out.list.len()), Output::NetworkChanged);
+        }
+    }
+
+    /// When the network has something to do.
+    pub(crate) fn network_deadline(&self, now: Instant) -> Option<Instant> {
+        self.is_network_active().then(|| self.network.next(&self.view, now)).flatten()
+    }
+
+    /// True if the network has no work without a deadline.
+    pub(crate) fn is_network_at_rest(&self) -> bool {
+        !self.is_network_active() || self.network.is_at_rest(&self.view)
+    }
+
+    fn is_network_active(&self) -> bool {
+        self.config.header.network.is_some() && self.start.is_adopted() && !self.failed && self.leaving.is_none()
+    }
+
+    /// Lets the network do what is due.
+    pub(crate) fn update_network(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        if !self.is_network_active() {
+            return;
+        }
+        let owned = self.owned.map.iter().filter(|(_, own)| own.record.holds_room());
+        let containers = owned.map(|(id, own)| (*id, own.container())).collect();
+        let is_alone = self.gossip.roster_size() <= 1;
+        let context = Context {
+            view: &self.view,
+            state: self.gossip.state(),
+            now,
+            wall: self.gossip.median_wall(wall),
+            knows_cluster: self.gossip.is_synced() && !self.gossip.owes_copy(),
+            settle_time: if is_alone { Duration::ZERO } else { (self.gossip.spread_time() * 2).min(LONGEST_SETTLE) },
+        };
+        let effects = self.network.update(&context, &containers);
+        self.apply_network_effects(effects, now, wall, out);
+        self.follow_network_peers(now);
+        self.restate_subnets();
+    }
+
+    fn restate_subnets(&mut self) {
+        if subnet_claims(Some(&self.config.header)) != self.network.claims() {
+            self.network.complete(&mut self.config.header);
+            self.restate_header();
+        }
+    }
+
+    /// Takes the driver's answer to [`DriverCommand::Attach`].
+    pub(crate) fn on_attached(
+        &mut self,
+        moved: (AllocId, u32, Ipv4Addr),
+        outcome: Result<(), String>,
+        now: Instant,
+        wall: Wall,
+        out: &mut Outputs,
+    ) {
+        let effects = self.network.on_attached(moved, outcome, now);
+        self.apply_network_effects(effects, now, wall, out);
+    }
+
+    fn apply_network_effects(&mut self, effects: Vec<Effect>, now: Instant, wall: Wall, out: &mut Outputs) {
+        for effect in effects {
+            match effect {
+                Effect::SetAddress { alloc, address } => self.set_address(alloc, address, now),
+                Effect::Attach { alloc, attempt, address } => {
+                    out.push(Output::Driver(DriverCommand::Attach { alloc, attempt, address }));
+                }
+                // The network repeats a write that was refused.
+                Effect::Write(batch) => drop(self.gossip.tell(now, wall, batch, &mut self.gouts)),
+                Effect::Report(event) => self.log.node(self.me, event),
+                Effect::ReportOf(alloc, event) => {
+                    let Some(own) = self.owned.map.get(&alloc) else { continue };
+                    self.log.replica(self.me, &own.record.replica, event);
+                }
+            }
+        }
+    }
+
+    fn set_address(&mut self, id: AllocId, address: Option<Ipv4Addr>, now: Instant) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if core::mem::replace(&mut own.record.address, address) != address {
+            self.touched(id, now, true);
+        }
+    }
+
+    /// Gives each running container in a peer's network namespace the address of that peer.
+    fn follow_network_peers(&mut self, now: Instant) {
+        let differs = |(id, own): (&AllocId, &Own)| {
+            let Some(Namespace::OfPeer(peer)) = own.namespace().filter(|_| own.may_run()) else { return None };
+            let address = self.owned.namespace_owner(own, peer)?.record.address;
+            (address != own.record.address).then_some((*id, address))
+        };
+        let changes: Vec<(AllocId, Option<Ipv4Addr>)> = self.owned.map.iter().filter_map(differs).collect();
+        changes.into_iter().for_each(|(id, address)| self.set_address(id, address, now));
+    }
+
+    /// Gives an allocation that is about to start its address. Returns false if it has to wait for one.
+    pub(crate) fn assign_address(&mut self, id: AllocId, now: Instant) -> bool {
+        let Some(own) = self.owned.map.get(&id) else { return false };
+        let placement = match own.namespace() {
+            Some(Namespace::Own) => self.network.place(&self.view, own.record.address, now),
+            Some(Namespace::OfPeer(peer)) => {
+                let owner = self.owned.namespace_owner(own, peer);
+                owner.and_then(|owner| owner.record.address).map_or(Placement::Outside, Placement::At)
+            }
+            Some(Namespace::Host | Namespace::Unreachable) | None => Placement::Outside,
+        };
+        match placement {
+            Placement::At(address) => self.set_address(id, Some(address), now),
+            Placement::Outside => self.set_address(id, None, now),
+            Placement::Later => {
+                self.owned.map.get_mut(&id).into_iter().for_each(|own| own.start_at = now + START_RETRY)
+            }
+        }
+        placement != Placement::Later
+    }
+
+    /// Corrects the addresses in the claims of the boot before by what the driver has found.
+    pub(crate) fn adopt_addresses(
+        &mut self,
+        claims: &mut BTreeMap<AllocId, Allocation>,
+        found: &BTreeMap<AllocId, Adopted>,
+        now: Instant,
+        wall: Wall,
+    ) {
+        if self.config.header.network.is_none() {
+            return claims.values_mut().for_each(|claim| claim.address = None);
+        }
+        let mut others: Vec<Ipv4Addr> = found.values().filter_map(|found| found.network_address).collect();
+        let mut held = Vec::new();
+        for (id, claim) in claims {
+            others.extend(claim.address);
+            if let Some(running) = found.get(id).filter(|found| found.exit.is_none()) {
+                match (running.network_address, claim.address) {
+                    (Some(address), _) => claim.address = Some(address),
+                    (None, Some(address)) => self.network.confirm(*id, running.attempt, address, now),
+                    (None, None) => {}
+                }
+            }
+            held.extend(claim.address.filter(|_| claim.holds_room()).map(|address| (claim.since, address)));
+        }
+        held.sort_unstable();
+        let held: Vec<Ipv4Addr> = held.into_iter().map(|(_, address)| address).collect();
+        self.network.adopt(&held, &others, now, wall);
+        self.restate_subnets();
+    }
+
+    /// Takes the addresses out of this node's records if it takes no part in the network any more.
+    pub(crate) fn drop_addresses_if_outside(&mut self, now: Instant) {
+        if self.config.header.network.is_none() {
+            let all: Vec<AllocId> = self.owned.map.keys().copied().collect();
+            all.into_iter().for_each(|id| self.set_address(id, None, now));
+        }
+    }
+
+    /// A deploy's batch, with the virtual addresses of its services.
+    pub(crate) fn with_virtual_addresses(&self, batch: Batch, wall: Wall) -> Batch {
+        registers::with_virtual_addresses(&self.view, self.gossip.state(), batch, wall)
+    }
+
+    /// The batch that moves the network to another range.
+    pub(crate) fn pool_change(&self, range: Ipv4Net, wall: Wall) -> Result<Batch, Reply> {
+        let pools = Pools::within(range).map_err(|error| problem(ProblemKind::BadRequest, &error.to_string()))?;
+        if let Some(route) = pools.overlapping_route(self.network.routes()) {
+            let text = format!("{range} overlaps this host's route to {route}; choose another range");
+            return Err(problem(ProblemKind::BadRequest, &text));
+        }
+        Ok(Vec::from([(RecordId::network_pools(), Some(codec::encode(&pools.to_choice(wall, true))))]))
+    }
+}

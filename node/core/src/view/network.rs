@@ -1,0 +1,211 @@
+//! The service network as records say it: the pools, and who has which subnet and virtual address.
+//!
+//! Two counters tell readers that something changed. They count only what matters to the network, and every change of a
+//! header, an allocation, a member or a service in the view passes through here.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{AddressClaim, Allocation, NodeHeader, Phase, PoolChoice, Service, ServiceKey, SubnetClaim};
+use dunlin_gossip::state::State;
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{Kind, Record, RecordId};
+use dunlin_network::{AddressTable, Pools, Readiness, SubnetTable, merge_claims, winning_choice};
+use ipnet::Ipv4Net;
+use serde::de::DeserializeOwned;
+
+use super::View;
+use super::apply::{Change, ServiceChange, service_key};
+
+/// Everything that a node knows about addresses in the service network.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Addressing {
+    /// The winning value of the pools' register.
+    pub(crate) choice: Option<PoolChoice>,
+    pub(crate) pools: Option<Pools>,
+    pub(crate) subnets: SubnetTable,
+    pub(crate) addresses: AddressTable,
+    /// The subnets of removed nodes, with the time of the removal.
+    pub(crate) resting: BTreeMap<Ipv4Net, Wall>,
+    /// Subnets whose node was removed, and for which no record says yet that they rest.
+    pub(crate) released: BTreeSet<Ipv4Net>,
+    /// The last specification of removed services that still have allocations.
+    removed: BTreeMap<ServiceKey, Arc<Service>>,
+    /// Grows when the network's map changes.
+    pub(crate) map_version: u64,
+    /// Grows when a claim changes, or anything by which claims are made.
+    pub(crate) claims_version: u64,
+}
+
+impl Addressing {
+    /// True if a node has this subnet: it lies in the pool, and the node's claim wins.
+    pub(crate) fn owns(&self, node: NodeId, subnet: Ipv4Net) -> bool {
+        self.pools.is_some_and(|pools| pools.has_subnet(subnet)) && self.subnets.owner(subnet) == Some(node)
+    }
+
+    /// True if nobody claims a subnet and it does not rest.
+    pub(crate) fn is_free(&self, subnet: Ipv4Net) -> bool {
+        self.subnets.owner(subnet).is_none() && !self.resting.contains_key(&subnet) && !self.released.contains(&subnet)
+    }
+
+    /// A service's claim on a virtual address, if that lies in the pool and the claim wins.
+    pub(crate) fn won_address(&self, service: &ServiceKey) -> Option<AddressClaim> {
+        let claim = self.addresses.claims().get(service)?;
+        let is_won = self.addresses.owner(claim.address) == Some(service);
+        (is_won && self.pools?.services.contains(&claim.address)).then_some(*claim)
+    }
+
+    fn count_change(&mut self, changes_map: bool) {
+        self.claims_version += 1;
+        self.map_version += u64::from(changes_map);
+    }
+
+    /// Notes that a node's header came, changed or went.
+    pub(super) fn note_header(&mut self, node: NodeId, before: Option<&NodeHeader>, after: Option<&NodeHeader>) {
+        if after.is_none() {
+            let owned = subnet_claims(before).iter().map(|claim| claim.subnet);
+            let owned: Vec<Ipv4Net> = owned.filter(|subnet| self.owns(node, *subnet)).collect();
+            self.released.extend(owned);
+        }
+        let has_other_subnets = self.subnets.replace(node, subnet_claims(before), subnet_claims(after));
+        let is_same_host = before.zip(after).is_some_and(|(before, after)| {
+            let tunnel = |header: &NodeHeader| header.network.as_ref().map(|network| network.tunnel);
+            (&before.name, before.service_address, &before.addresses, tunnel(before))
+                == (&after.name, after.service_address, &after.addresses, tunnel(after))
+        });
+        if has_other_subnets || !is_same_host {
+            self.count_change(true);
+        }
+    }
+
+    /// Notes that membership says something else about a node. A suspicion shows in the map only through replicas.
+    pub(super) fn note_member(&mut self, before: Option<MemberState>, after: MemberState, has_allocations: bool) {
+        let is_down = |state| matches!(state, MemberState::Down | MemberState::Left);
+        if before != Some(after) {
+            self.count_change(has_allocations || before.map(is_down) != Some(is_down(after)));
+        }
+    }
+}
+
+impl View {
+    /// The pools, subnets and virtual addresses.
+    pub(crate) const fn addressing(&self) -> &Addressing {
+        &self.addressing
+    }
+
+    /// The specification that says which networks a service is in: the one in force, a staged one, or its last.
+    pub(crate) fn network_spec(&self, service: &ServiceKey) -> Option<&Service> {
+        let in_force = self.services.get(service).map(|force| &force.service);
+        let staged = || self.waves.staged.get(service).map(|register| &register.value);
+        in_force.or_else(staged).or_else(|| self.addressing.removed.get(service)).map(|service| &**service)
+    }
+
+    /// True if a service is in force, or is part of a deploy that is not in force yet.
+    pub(crate) fn is_deployed(&self, service: &ServiceKey) -> bool {
+        self.services.contains_key(service)
+            || self.registers.contains_key(service)
+            || self.waves.staged.contains_key(service)
+    }
+
+    /// The services that have allocations, in force or not.
+    pub(crate) fn allocated_services(&self) -> impl Iterator<Item = &ServiceKey> {
+        self.replicas.keys()
+    }
+
+    /// Notes that a service came into force, changed or went.
+    pub(super) fn note_network_service(&mut self, ServiceChange { service, before }: &ServiceChange) {
+        let after = self.services.get(service);
+        match before.as_ref().filter(|_| after.is_none() && self.replicas.contains_key(service)) {
+            Some(last) => self.addressing.removed.insert(service.clone(), Arc::clone(&last.service)),
+            None => self.addressing.removed.remove(service),
+        };
+        let is_same = before.as_ref().zip(after).is_some_and(|(before, after)| before.revision == after.revision);
+        if !is_same {
+            self.addressing.count_change(true);
+        }
+    }
+
+    /// Notes that an allocation came, changed or went.
+    pub(super) fn note_network_allocation(&mut self, before: Option<&Allocation>, after: Option<&Allocation>) {
+        let shown = |alloc: &Allocation| Some((readiness(alloc)?, alloc.address));
+        self.addressing.map_version += u64::from(before.and_then(shown) != after.and_then(shown));
+        if let Some(ended) = before.filter(|_| after.is_none() && !self.addressing.removed.is_empty())
+            && !self.replicas.contains_key(&ended.replica.service)
+        {
+            self.addressing.removed.remove(&ended.replica.service);
+        }
+    }
+
+    /// Takes in a changed register of the service network.
+    pub(super) fn apply_network(&mut self, state: &State, id: &RecordId) -> Change {
+        let siblings = state.siblings(id);
+        let change = match id.kind {
+            Kind::NETWORK_POOLS if *id == RecordId::network_pools() => self.addressing.apply_pools(siblings),
+            Kind::VIRTUAL_ADDRESS => self.addressing.apply_address(id, siblings),
+            Kind::RESTING_SUBNET => self.addressing.apply_resting(id, siblings),
+            _ => None,
+        };
+        change.unwrap_or(Change::Unreadable)
+    }
+}
+
+/// Each of these returns none if the register cannot be read.
+impl Addressing {
+    fn apply_pools(&mut self, siblings: &[Record]) -> Option<Change> {
+        let choice = winning_choice(values(siblings)?);
+        let pools = match &choice {
+            Some(choice) => Some(Pools::from_choice(choice)?),
+            None => None,
+        };
+        self.count_change(pools != self.pools);
+        (self.choice, self.pools) = (choice, pools);
+        Some(Change::Nothing)
+    }
+
+    fn apply_address(&mut self, id: &RecordId, siblings: &[Record]) -> Option<Change> {
+        let service = service_key(&id.key)?;
+        let after = values(siblings)?.into_iter().reduce(merge_claims);
+        let before = self.addresses.set(&service, after);
+        let shown = |claim: AddressClaim| (claim.address, claim.since, claim.has_port_aliases);
+        self.count_change(before.map(shown) != after.map(shown));
+        Some(match before.zip(after).filter(|(before, after)| before.address != after.address) {
+            Some((before, after)) => Change::VirtualAddress { service, from: before.address, to: after.address },
+            None => Change::Nothing,
+        })
+    }
+
+    fn apply_resting(&mut self, id: &RecordId, siblings: &[Record]) -> Option<Change> {
+        let subnet: Ipv4Net = core::str::from_utf8(&id.key).ok()?.parse().ok()?;
+        match values::<Wall>(siblings)?.into_iter().max() {
+            Some(since) => self.resting.insert(subnet, since),
+            None => self.resting.remove(&subnet),
+        };
+        self.released.remove(&subnet);
+        self.count_change(false);
+        Some(Change::Nothing)
+    }
+}
+
+/// The values of a register; none if one of them cannot be read.
+pub(crate) fn values<T: DeserializeOwned>(siblings: &[Record]) -> Option<Vec<T>> {
+    siblings.iter().filter(|record| record.payload().is_some()).map(Record::read_as).collect()
+}
+
+/// The subnets that a header claims.
+pub(crate) fn subnet_claims(header: Option<&NodeHeader>) -> &[SubnetClaim] {
+    header.and_then(|header| header.network.as_ref()).map_or(&[], |network| &network.subnets)
+}
+
+/// How far an allocation is for its clients; none once it has ended.
+pub(crate) const fn readiness(alloc: &Allocation) -> Option<Readiness> {
+    match alloc.phase {
+        Phase::Pending | Phase::Starting => Some(Readiness::Starting),
+        Phase::Running | Phase::Healthy | Phase::Unhealthy if alloc.ready => Some(Readiness::Ready),
+        Phase::Running | Phase::Healthy | Phase::Unhealthy => Some(Readiness::Running),
+        Phase::Stopping => Some(Readiness::Stopping),
+        Phase::Exited | Phase::Failed => None,
+    }
+}
