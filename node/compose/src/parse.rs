@@ -141,11 +141,10 @@ fn document(root: &Node, variables: Variables<'_>, idle: &Idle, log: &mut Log<'_
     let dunlin = fields.get("x-dunlin").and_then(|v| Fields::read(&schema::DUNLIN_TOP, v, log));
     let waves = dunlin.and_then(|fields| fields::waves(fields.get("waves")?, log));
     let volumes = fields.get("volumes").map(|v| fields::declared(v, log)).unwrap_or_default();
-    fields::networks(fields.member("networks"), services, log);
-    fields::check_container_names(services, log);
+    let networks = fields::Networks::read(fields.get("networks"), log);
     let order = Order::read(services, idle, log);
     let pulls = fields::pull_policies(services, log);
-    let services = all(services, name.as_ref(), (variables, &volumes, &order), log);
+    let services = all(services, name.as_ref(), (variables, &volumes, &order, &networks), log);
     Some((name, services, waves, pulls))
 }
 
@@ -206,7 +205,7 @@ fn all(services: &Value<'_>, stack: Option<&StackName>, given: Given<'_>, log: &
         }
     }
     fields::link_peers(services, &mut found, log);
-    let (_, _, order) = given;
+    let (_, _, order, _) = given;
     order.settle(&mut found, log);
     // What names a service that could not be read would be refused for that alone.
     if !broken {

@@ -56,9 +56,6 @@ pub(crate) fn deploy(service: &Fields<'_>, cron: Option<Cron>, is_awaited: bool,
         None => mode(get("mode"), count, is_awaited, log),
         Some(cron) => scheduled(cron, get("mode"), count, log),
     };
-    if let Some(value) = get("endpoint_mode") {
-        endpoint_mode(value, log);
-    }
     let mut constraints = get("placement").map(|v| placement(v, log)).unwrap_or_default();
     constraints.extend(service.get("platform").and_then(|v| Some((platform(v, log)?, v.place()))));
     Deploy {
@@ -140,18 +137,6 @@ fn scheduled(cron: Cron, mode: Option<&Value<'_>>, count: Count<'_, '_>, log: &m
         }
     }
     Mode::Cron(Cron { job: Job { completions: count.map_or(1, |(number, _)| number), ..cron.job }, ..cron })
-}
-
-/// Names answer as Swarm has it for `dnsrr`.
-fn endpoint_mode(value: &Value<'_>, log: &mut Log<'_>) {
-    let remedy = "write dnsrr, or remove it";
-    match value.text(log, remedy) {
-        None | Some("dnsrr") => {}
-        Some("vip") => {
-            value.warn_once(log, "there is no virtual IP: a name answers with all replicas, as dnsrr", remedy)
-        }
-        Some(other) => value.error(log, format!("{} is no endpoint mode", quoted(other)), remedy),
-    }
 }
 
 /// `platform`, written `OS[/ARCH[/VARIANT]]` or `ARCH`: a constraint on the node's processor. The engine is not told.

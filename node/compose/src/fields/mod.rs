@@ -11,7 +11,6 @@ mod files;
 mod gpus;
 mod health;
 mod hooks;
-mod hosts;
 mod job;
 mod labels;
 mod limits;
@@ -29,8 +28,7 @@ mod waves;
 mod workload;
 
 pub(crate) use depends::Order;
-pub(crate) use hosts::check_container_names;
-pub(crate) use networks::networks;
+pub(crate) use networks::Networks;
 pub(crate) use peers::link_peers;
 pub(crate) use placing::Places;
 pub(crate) use ports::Port;

@@ -1,19 +1,24 @@
-//! `networks`, other names in `links`, and `external_links`. dunlin has one network, so none of these has an effect.
-//!
-//! A file that relies on an effect gets one warning, which lists what is ignored.
+//! The networks of a service and its names in them: `networks`, `links`, `external_links`, `container_name`, `hostname`
+//! and `deploy.endpoint_mode`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cell::Cell;
+use core::net::Ipv4Addr;
+
+use dunlin_gossip::model::{Attachment, EndpointMode, NetworkName, NetworkRef, ServiceName, ServiceNetworks};
 
 use crate::problem::Log;
 use crate::schema::{Fields, Table, Verdict::Used, near};
-use crate::tree::{Entry, Kind};
+use crate::tree::Kind;
 use crate::value::{Member, Place, Value, quoted};
 
 const FORM: &str = "write a list of networks, or 'NAME:' lines";
+const NAME: &str = "write a name";
 const NAMES: &str = "write a list of names";
+const NO_IPV6: (&str, &str) = ("the service network has IPv4 only", "remove the key");
 /// So many names are compared in search of those that were meant: enough for any slips.
 const COMPARED: usize = 10_000;
 
@@ -51,157 +56,190 @@ const JOINED: Table = Table {
     ],
 };
 
-/// A property of Docker's networks on which a file can rely.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Feature {
-    Internal,
-    Isolation,
-    Driver,
-    Alias,
-    LinkAlias,
-    ExternalLink,
-    FixedAddress,
-    InterfaceName,
+/// The networks that a file declares, by key.
+#[derive(Debug)]
+pub(crate) struct Networks<'t> {
+    by_key: BTreeMap<&'t str, Attachment>,
+    /// How many names were compared for suggestions so far.
+    compared: Cell<usize>,
 }
 
-impl Feature {
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::Internal => "'internal: true'",
-            Self::Isolation => "isolation between networks",
-            Self::Driver => "network drivers",
-            Self::Alias => "aliases",
-            Self::LinkAlias => "other names in links",
-            Self::ExternalLink => "external_links",
-            Self::FixedAddress => "fixed addresses",
-            Self::InterfaceName => "interface names",
+impl<'t> Networks<'t> {
+    /// Reads the top-level `networks`.
+    pub(crate) fn read(declared: Option<&Value<'t>>, log: &mut Log<'_>) -> Self {
+        let mut by_key = BTreeMap::from([(NetworkRef::DEFAULT_KEY, default_attachment())]);
+        for network in declared.and_then(|value| value.map(log, crate::files::NETWORKS)).unwrap_or_default() {
+            by_key.insert(network.name, declare(&network, log));
+        }
+        Self { by_key, compared: Cell::new(0) }
+    }
+
+    /// Reads the networks and names of one service. `deploy` holds the keys of its `deploy`.
+    pub(super) fn of_service(
+        &self,
+        service: &str,
+        fields: &Fields<'_>,
+        deploy: Option<&Fields<'_>>,
+        log: &mut Log<'_>,
+    ) -> ServiceNetworks {
+        let is_other = |name: &String| !name.is_empty() && !name.eq_ignore_ascii_case(service);
+        let mut attachments = fields.get("networks").map(|value| self.join(value, log)).unwrap_or_default();
+        if let Some(name) = fields.get("network_mode").and_then(|mode| network_of_mode(mode.node.text())) {
+            attachments.push(attachment(NetworkRef::Named(NetworkName::new(name))));
+        }
+        if attachments.is_empty() {
+            attachments.extend(self.by_key.get(NetworkRef::DEFAULT_KEY).cloned());
+        }
+        // Docker resolves a container's host name in all of its networks.
+        let text = |key: &str| fields.get(key).map(|value| value.node.text().to_ascii_lowercase());
+        let qualified = text("hostname").zip(text("domainname")).map(|(host, domain)| format!("{host}.{domain}"));
+        for Attachment { aliases, .. } in &mut attachments {
+            aliases.extend(text("hostname").into_iter().chain(qualified.clone()));
+            aliases.retain(is_other);
+            aliases.sort_unstable();
+            aliases.dedup();
+        }
+        attachments.sort_by(|one, other| one.network.cmp(&other.network));
+        // One meaning has one form, so that it has one revision.
+        if attachments == [default_attachment()] {
+            attachments.clear();
+        }
+        let container_name = fields.get("container_name").and_then(|value| value.text(log, NAME));
+        let service_of = |(alias, name): (String, String)| Some((alias, ServiceName::new(&name).ok()?));
+        let lower = |(alias, name): (String, String)| (alias, name.to_ascii_lowercase());
+        ServiceNetworks {
+            attachments,
+            container_name: container_name.map(str::to_ascii_lowercase).filter(is_other),
+            links: link_aliases(fields.get("links"), log).into_iter().filter_map(service_of).collect(),
+            external_links: link_aliases(fields.get("external_links"), log).into_iter().map(lower).collect(),
+            endpoint_mode: deploy.and_then(|keys| endpoint_mode(keys.get("endpoint_mode")?, log)).unwrap_or_default(),
         }
     }
-}
 
-/// The features on which a file relies, each with the first place that does.
-#[derive(Default)]
-struct Ignored(BTreeMap<Feature, Place>);
-
-impl Ignored {
-    fn add(&mut self, feature: Feature, place: Place) {
-        self.0.entry(feature).or_insert(place);
-    }
-
-    fn warn(self, log: &mut Log<'_>) {
-        let Some(Place { mark, path }) = self.0.values().next() else { return };
-        let features: Vec<&str> = self.0.keys().map(|feature| feature.as_str()).collect();
-        let what = format!("all services share one network, so dunlin ignores {}", features.join(", "));
-        log.warn(*mark, path, what, "use service names and published ports, and the hosts' firewalls to isolate");
-    }
-}
-
-/// Reads the networks that a file declares, and those of all its services.
-pub(crate) fn networks(declared: Option<&Member<'_>>, services: &Value<'_>, log: &mut Log<'_>) {
-    let mut networks = BTreeMap::from([("default", Vec::new())]);
-    for network in declared.and_then(|member| member.value.map(log, crate::files::NETWORKS)).unwrap_or_default() {
-        networks.insert(network.name, features_of(&network, log));
-    }
-    let (mut ignored, mut memberships, mut compared) = (Ignored::default(), BTreeSet::new(), 0_usize);
-    for service in services.node.entries() {
-        check_links(service, &mut ignored, log);
-        let mut names = BTreeSet::new();
-        for (name, place) in joined(service, &mut ignored, log) {
-            if networks.contains_key(name) {
-                names.insert(name);
-                continue;
+    /// Reads a service's `networks`.
+    fn join(&self, value: &Value<'_>, log: &mut Log<'_>) -> Vec<Attachment> {
+        let mut found = Vec::new();
+        match &value.node.kind {
+            Kind::List(items) => {
+                for item in value.items(items) {
+                    found.extend(item.text(log, FORM).and_then(|key| self.find(key, &item.place(), log)));
+                }
             }
-            let meant = near(name, networks.keys().copied().take(COMPARED.saturating_sub(compared)));
-            compared = compared.saturating_add(networks.len());
-            let remedy = meant.map_or_else(
+            Kind::Map(_) => {
+                for Member { name, mark, value } in value.map(log, FORM).unwrap_or_default() {
+                    let mut attachment = self.find(name, &Place { mark, path: value.path.clone() }, log);
+                    if let Some(attachment) = attachment.as_mut().filter(|_| !value.is_null()) {
+                        read_endpoint(&value, attachment, log);
+                    }
+                    found.extend(attachment);
+                }
+            }
+            Kind::Scalar(_) => value.wrong(log, "a list or a mapping", FORM),
+        }
+        found
+    }
+
+    fn find(&self, key: &str, place: &Place, log: &mut Log<'_>) -> Option<Attachment> {
+        let found = self.by_key.get(key).cloned();
+        if found.is_none() {
+            let compared = self.compared.replace(self.compared.get().saturating_add(self.by_key.len()));
+            let remedy = near(key, self.by_key.keys().copied().take(COMPARED.saturating_sub(compared))).map_or_else(
                 || "declare it under 'networks' at the top level, or remove it".to_string(),
                 |name| format!("did you mean '{name}'?"),
             );
-            log.error(place.mark, &place.path, format!("the file declares no network {}", quoted(name)), remedy);
+            log.error(place.mark, &place.path, format!("the file declares no network {}", quoted(key)), remedy);
         }
-        if service.value.get("network_mode").is_none() {
-            memberships.insert(if names.is_empty() { BTreeSet::from(["default"]) } else { names });
-        }
+        found
     }
-    for (feature, place) in memberships.iter().flatten().filter_map(|name| networks.get(name)).flatten() {
-        ignored.add(*feature, place.clone());
-    }
-    if let Some(Member { mark, value, .. }) = declared
-        && memberships.iter().any(|one| memberships.iter().any(|other| one.is_disjoint(other)))
-    {
-        ignored.add(Feature::Isolation, Place { mark: *mark, path: value.path.clone() });
-    }
-    ignored.warn(log);
 }
 
-/// The features on which the members of a declared network rely.
-fn features_of(network: &Member<'_>, log: &mut Log<'_>) -> Vec<(Feature, Place)> {
+const fn attachment(network: NetworkRef) -> Attachment {
+    Attachment { network, aliases: Vec::new(), fixed_address: None, is_internal: false }
+}
+
+fn default_attachment() -> Attachment {
+    attachment(NetworkRef::Own(NetworkRef::DEFAULT_KEY.to_string()))
+}
+
+/// The network that a `network_mode` names, if it is none of the modes that the engine has itself.
+fn network_of_mode(mode: &str) -> Option<&str> {
+    let is_built_in = matches!(mode, "" | "bridge" | "default" | "host" | "none" | "disabled") || mode.contains(':');
+    (!is_built_in).then_some(mode)
+}
+
+/// Reads one network of the top level.
+fn declare(network: &Member<'_>, log: &mut Log<'_>) -> Attachment {
+    let own = attachment(NetworkRef::Own(network.name.to_string()));
     let fields = if network.value.is_null() { None } else { Fields::read(&NETWORK, &network.value, log) };
-    let Some(fields) = fields else { return Vec::new() };
-    let internal = fields.get("internal").filter(|at| at.boolean(log) == Some(true));
-    let is_unusual = |driver: &str| !matches!(driver, "" | "bridge" | "overlay");
-    let driver = fields.get("driver").filter(|at| at.text(log, "write the name of a driver").is_some_and(is_unusual));
-    // Swarm files join the host's network as an external one called `host`.
-    let host = fields.get("external").filter(|external| {
-        let name = network.value.node.get("name").or_else(|| external.node.get("name"));
-        name.map_or(network.name, |name| name.text()) == "host"
-    });
-    let features = [(Feature::Internal, internal), (Feature::Driver, driver.or(host))];
-    features.into_iter().filter_map(|(feature, at)| Some((feature, at?.place()))).collect()
-}
-
-/// The networks of a service by name, each with its place.
-fn joined<'t>(service: &'t Entry, ignored: &mut Ignored, log: &mut Log<'_>) -> Vec<(&'t str, Place)> {
-    let Some(node) = service.value.get("networks") else { return Vec::new() };
-    let (at, mut found) = (Value::new(format!("services.{}.networks", service.key), node), Vec::new());
-    match &node.kind {
-        Kind::List(items) => {
-            for item in at.items(items) {
-                found.extend(item.text(log, FORM).map(|name| (name, item.place())));
-            }
-        }
-        Kind::Map(_) => {
-            for Member { name, mark, value } in at.map(log, FORM).unwrap_or_default() {
-                if !value.is_null() {
-                    check_endpoint(&service.key, &value, ignored, log);
-                }
-                found.push((name, Place { mark, path: value.path }));
-            }
-        }
-        Kind::Scalar(_) => at.wrong(log, "a list or a mapping", FORM),
+    let Some(fields) = fields else { return own };
+    // Files of version 2 write `external: {name: NAME}`.
+    let is_external = |value: &&Value<'_>| matches!(value.node.kind, Kind::Map(_)) || value.boolean(log) == Some(true);
+    let external = fields.get("external").filter(is_external);
+    let stated = fields.get("name").and_then(|value| value.text(log, NAME)).filter(|name| !name.is_empty());
+    let name = stated.or_else(|| external.map(|value| value.node.get("name").map_or(network.name, |name| name.text())));
+    if let Some(at) = external.filter(|_| name == Some("host")) {
+        at.warn_once(log, "this is not the host's network", "write 'network_mode: host' in the service");
     }
-    found
+    if let Some(at) = fields.get("driver")
+        && let Some(driver) = at.text(log, "write the name of a driver")
+        && !matches!(driver, "" | "bridge" | "overlay")
+    {
+        let what = format!("the driver {} is not used: containers get addresses of the cluster", quoted(driver));
+        at.warn_once(log, what, "publish ports, or write 'network_mode: host' in the service");
+    }
+    if let Some(at) = fields.get("enable_ipv6").filter(|at| at.boolean(log) == Some(true)) {
+        at.warn_once(log, NO_IPV6.0, NO_IPV6.1);
+    }
+    Attachment {
+        is_internal: fields.get("internal").and_then(|at| at.boolean(log)).unwrap_or(false),
+        ..name.map_or(own, |name| attachment(NetworkRef::Named(NetworkName::new(name))))
+    }
 }
 
-/// Records the names and addresses that a service asks for in one network.
-fn check_endpoint(service: &str, value: &Value<'_>, ignored: &mut Ignored, log: &mut Log<'_>) {
+/// Reads the names and the address that a service asks for in one network.
+fn read_endpoint(value: &Value<'_>, attachment: &mut Attachment, log: &mut Log<'_>) {
     let Some(fields) = Fields::read(&JOINED, value, log) else { return };
     for alias in fields.get("aliases").and_then(|at| at.list(log, NAMES)).unwrap_or_default() {
-        if alias.text(log, NAMES).is_some_and(|name| !name.eq_ignore_ascii_case(service)) {
-            ignored.add(Feature::Alias, alias.place());
+        attachment.aliases.extend(alias.scalar(log, "a name", NAMES).map(str::to_ascii_lowercase));
+    }
+    attachment.fixed_address = fields.get("ipv4_address").and_then(|at| fixed_address(at, log));
+    if let Some(at) = fields.get("ipv6_address") {
+        at.warn_once(log, NO_IPV6.0, NO_IPV6.1);
+    }
+    for key in ["interface_name", "link_local_ips", "mac_address"] {
+        if let Some(at) = fields.get(key) {
+            let what = format!("'{key}' has no effect: a container has one interface for all of its networks");
+            at.warn_once(log, what, "remove the key");
         }
-    }
-    let addresses = ["ipv4_address", "ipv6_address", "link_local_ips", "mac_address"];
-    if let Some(at) = addresses.into_iter().find_map(|key| fields.get(key)) {
-        ignored.add(Feature::FixedAddress, at.place());
-    }
-    if let Some(at) = fields.get("interface_name") {
-        ignored.add(Feature::InterfaceName, at.place());
     }
 }
 
-/// Records the names that `links` and `external_links` would add to a service's DNS.
-fn check_links(service: &Entry, ignored: &mut Ignored, log: &mut Log<'_>) {
-    let mut items = |key: &str| {
-        let at = Value::new(format!("services.{}.{key}", service.key), service.value.get(key)?);
-        at.list(log, "write a list of services")
-    };
-    if let Some(link) = items("external_links").unwrap_or_default().first() {
-        ignored.add(Feature::ExternalLink, link.place());
+fn fixed_address(value: &Value<'_>, log: &mut Log<'_>) -> Option<Ipv4Addr> {
+    let remedy = "write an address such as 172.20.0.5, or remove the key";
+    let text = value.text(log, remedy).filter(|text| !text.is_empty())?;
+    let address = text.parse().ok();
+    if address.is_none() {
+        value.error(log, format!("{} is not an IPv4 address", quoted(text)), remedy);
     }
-    for link in items("links").unwrap_or_default() {
-        if link.node.text().split_once(':').is_some_and(|(name, alias)| !name.eq_ignore_ascii_case(alias)) {
-            ignored.add(Feature::LinkAlias, link.place());
+    address
+}
+
+/// The items `NAME:ALIAS` of a list, each as its alias in lower case and its name.
+fn link_aliases(links: Option<&Value<'_>>, log: &mut Log<'_>) -> Vec<(String, String)> {
+    let links = links.and_then(|value| value.list(log, "write a list of services")).unwrap_or_default();
+    let pairs = links.iter().filter_map(|link| link.node.text().split_once(':'));
+    let others = pairs.filter(|(name, alias)| !name.eq_ignore_ascii_case(alias));
+    others.map(|(name, alias)| (alias.to_ascii_lowercase(), name.to_string())).collect()
+}
+
+fn endpoint_mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<EndpointMode> {
+    let remedy = "write vip or dnsrr";
+    match value.text(log, remedy)? {
+        "vip" => Some(EndpointMode::Virtual),
+        "dnsrr" => Some(EndpointMode::Replicas),
+        other => {
+            value.error(log, format!("{} is no endpoint mode", quoted(other)), remedy);
+            None
         }
     }
 }

@@ -30,12 +30,8 @@ pub(super) fn network_mode(value: &Value<'_>, log: &mut Log<'_>) -> Option<Conta
         "host" => Some(ContainerOption::HostNetwork),
         "none" | "disabled" => Some(ContainerOption::NoNetwork),
         text if is_peer(text) => peer(text, value, log).map(ContainerOption::NetworkOf),
-        name => {
-            let what =
-                format!("the network {} is not used: the container is on the engine's default network", quoted(name));
-            value.warn_once(log, what, "publish the ports that other services use");
-            None
-        }
+        // Any other value names a network, which `networks` reads.
+        _ => None,
     }
 }
 

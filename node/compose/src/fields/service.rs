@@ -12,6 +12,7 @@ use dunlin_gossip::model::{
 use dunlin_gossip::wire::codec;
 
 use super::depends::Order;
+use super::networks::Networks;
 use super::placing::Places;
 use super::ports::{Context, Port, Span, address_constraints, expose, host_ips, ports, service_range};
 use super::volumes::{self, Declared};
@@ -36,8 +37,8 @@ pub(crate) struct Read {
     pub(crate) places: Places,
 }
 
-/// Variables, the volumes of the file, and which of its services wait for others.
-pub(crate) type Given<'a> = (Variables<'a>, &'a Declared, &'a Order<'a>);
+/// The variables, and the file's volumes, dependencies and networks.
+pub(crate) type Given<'a> = (Variables<'a>, &'a Declared, &'a Order<'a>, &'a Networks<'a>);
 
 /// What `x-dunlin` says.
 struct Dunlin {
@@ -48,7 +49,8 @@ struct Dunlin {
 }
 
 /// Reads a service. None if it is too broken to be one; the log says why.
-pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, log: &mut Log<'_>) -> Option<Read> {
+pub(crate) fn service(member: &Member<'_>, file: Given<'_>, log: &mut Log<'_>) -> Option<Read> {
+    let (given, declared, order, networks) = file;
     let fields = Fields::read(&schema::SERVICE, &member.value, log)?;
     let dunlin_fields = fields.get("x-dunlin").and_then(|v| Fields::read(&schema::DUNLIN, v, log));
     let dunlin_check = dunlin_fields.as_ref().and_then(|f| f.get("healthcheck"));
@@ -111,6 +113,7 @@ pub(crate) fn service(member: &Member<'_>, (given, declared, order): Given<'_>, 
         labels,
         naming: dunlin.naming,
         depends_on,
+        networks: networks.of_service(member.name, &fields, deploy_fields.as_ref(), log),
         ..ServiceSpec::bare(workload?)
     };
     if !is_short(&spec, member, log) {
@@ -288,5 +291,6 @@ fn size(spec: &ServiceSpec) -> usize {
     let labels: usize = spec.labels.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
     // The name, and what is said of it with a revision.
     let awaited: usize = spec.depends_on.iter().map(|next| next.service.as_str().len() + 14).sum();
-    workload + probe + environment + ports + constraints + affinities + devices + of_nodes + labels + awaited
+    let placement = constraints + affinities + devices + of_nodes;
+    workload + probe + environment + ports + placement + labels + awaited + codec::encode(&spec.networks).len()
 }

@@ -52,7 +52,6 @@ fn nearest_meaning_costs_one_warning() {
             "deploy: {placement: {constraints: [node.labels.a == b]}}",
             "engine.labels are read as node.labels",
         ),
-        ("deploy: {endpoint_mode: vip}", "", "there is no virtual IP"),
         ("deploy: {mode: global, replicas: 1}", "deploy: {mode: global}", "a global service runs once"),
         ("deploy: {mode: replicated-job}\nrestart: always", "deploy: {mode: replicated-job}", "a job restarts only"),
         ("deploy: {mode: replicated-job, update_config: {}}", "deploy: {mode: replicated-job}", "'update_config' is"),

@@ -35,7 +35,6 @@ fn a_platform_is_a_constraint() {
 
 #[test]
 fn unknown_endpoint_mode_is_refused() {
-    assert_eq!(image("deploy: {endpoint_mode: dnsrr}"), image(""), "names answer so anyway");
     check(&[("deploy: {endpoint_mode: x}", &["4:29: services.s.deploy.endpoint_mode: \"x\" is no endpoint mode"])]);
 }
 

@@ -86,8 +86,6 @@ fn volumes_from_a_service_that_ends_copies_its_named_mounts() {
 fn other_network_modes_are_accepted() {
     assert_eq!(image("network_mode: none").spec.workload.options(), [ContainerOption::NoNetwork]);
     assert_eq!(image("network_mode: default"), image(""));
-    assert_eq!(image("network_mode: proxy"), image(""));
-    assert_eq!(good(&wrap("image: i\nnetwork_mode: proxy")).warnings.len(), 1);
 }
 
 #[test]
