@@ -204,6 +204,20 @@ fn the_architecture_page_names_every_package() {
     }
 }
 
+/// The page writes each place as `` `file` (`name`) ``.
+#[test]
+fn page_on_common_changes_names_only_places_that_exist() {
+    let page = fs::read_to_string(root().join("docs/src/design/changing.md")).expect("the page on common changes");
+    let quoted: Vec<&str> = page.split('`').skip(1).step_by(2).collect();
+    let places: Vec<&[&str]> = quoted.windows(2).filter(|pair| pair[0].ends_with(".rs")).collect();
+    assert!(!places.is_empty());
+    for place in places {
+        let (file, name) = (place[0], place[1]);
+        let source = fs::read_to_string(root().join(file)).unwrap_or_default();
+        assert!(source.contains(name), "docs/src/design/changing.md: `{name}` is not in {file}");
+    }
+}
+
 /// Peers leave the work of an agent that is gone alone for a second. It needs up to half of that to start.
 #[test]
 fn systemd_brings_an_agent_back_before_its_work_is_taken_over() {
