@@ -1,7 +1,6 @@
 //! Keeps the kernel at the newest plan, whatever other programs do to the firewall.
 
 use std::fmt;
-use std::time::{Duration, Instant};
 
 use dunlin_network::{HostPlan, Pools};
 use ipnet::Ipv4Net;
@@ -17,8 +16,8 @@ use crate::sysctl::{self, Sysctl};
 use crate::table::Table;
 use crate::{Config, Error, firewalld};
 
-/// The pause after `iptables` or `firewall-cmd` has failed. Running them at every repair would keep a core busy.
-const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// The calls that skip `iptables` and `firewall-cmd` after one has failed. Running them each second keeps a core busy.
+const RETRY_PAUSE: u8 = 3;
 
 /// Something that another program took away, and that is back now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,7 +60,8 @@ pub struct Firewall {
     intact_at: Option<u32>,
     /// The state of all firewalls in which the others were last open for us.
     open_at: Option<(u32, LegacyFingerprint)>,
-    retry_at: Option<Instant>,
+    /// The calls left until the other firewalls are tried again; none unless the last try failed.
+    retry_in: Option<u8>,
     /// The repairs that the caller has not been told of.
     repairs: Vec<Repair>,
 }
@@ -87,7 +87,7 @@ impl Firewall {
             needs_sweep: false,
             intact_at: None,
             open_at: None,
-            retry_at: None,
+            retry_in: None,
             repairs: Vec::new(),
             config,
         })
@@ -186,21 +186,25 @@ impl Firewall {
 
     fn open_other_firewalls(&mut self, generation: u32) -> Result<(), Error> {
         let state = (generation, LegacyFingerprint::read());
-        if self.open_at.as_ref() == Some(&state) || self.retry_at.is_some_and(|time| Instant::now() < time) {
+        if self.open_at.as_ref() == Some(&state) {
             return Ok(());
         }
-        let mode = if self.open_at.is_some() || self.retry_at.is_some() { Mode::Repair } else { Mode::Replace };
+        if let Some(calls @ 1..) = &mut self.retry_in {
+            *calls -= 1;
+            return Ok(());
+        }
+        let mode = if self.open_at.is_some() || self.retry_in.is_some() { Mode::Repair } else { Mode::Replace };
         let results = [
             (Repair::AcceptRules, iptables::update(&self.config, mode)),
             (Repair::FirewalldZone, firewalld::open(&self.config, &mut self.socket)),
         ];
-        self.retry_at = Some(Instant::now() + RETRY_PAUSE);
+        self.retry_in = Some(RETRY_PAUSE);
         for (repair, result) in results {
             if result? {
                 self.report(repair);
             }
         }
-        self.retry_at = None;
+        self.retry_in = None;
         self.open_at = Some(state);
         Ok(())
     }

@@ -111,7 +111,8 @@ impl Backend {
             Err(_) if !self.is_legacy => return Ok(false),
             Err(error) => return Err(error),
         };
-        let is_ours = |line: &&str| line.split(' ').any(|word| word.trim_matches('"') == config.table);
+        let ending = format!(" --comment {} -j ACCEPT", config.table);
+        let is_ours = |line: &&str| line.replace('"', "").ends_with(&ending);
         let (ours, others): (Vec<&str>, Vec<&str>) = listing.lines().partition(is_ours);
         let ours: Vec<&str> = ours.iter().filter_map(|line| line.strip_prefix("-A ")).collect();
         let wanted = if mode == Mode::Remove { Vec::new() } else { self.wanted_rules(config, &others) };

@@ -188,7 +188,11 @@ impl Builder<'_> {
         postrouting.extend(self.plan.address.map(|own| format!("oifname {tunnel} snat ip to {own}")));
         self.contents.add_base_chain("nat_postrouting", NAT_POSTROUTING, postrouting);
         // While the tunnel's route is missing, the default route would carry its packets unencrypted.
-        let leaks = rules!["ip saddr {subnets} ip daddr {pool} oifname != {bridges} rt ip nexthop != {pool} drop"];
+        let leaks = rules![
+            "oifname {bridges} accept",
+            "oifname {{ {tunnel}, \"lo\" }} accept",
+            "ip saddr {subnets} ip daddr {pool} drop"
+        ];
         self.contents.add_base_chain("postrouting", FILTER_POSTROUTING, leaks);
     }
 
@@ -201,7 +205,9 @@ impl Builder<'_> {
             "ct state established,related accept",
             "iifname {bridges} goto from_container",
             "iifname {tunnel} goto from_tunnel",
-            "oifname {bridges} goto from_outside",
+            // From elsewhere only published ports are open, and the engine has translated those.
+            "oifname {bridges} ct status dnat accept",
+            "oifname {bridges} drop",
             "oifname {tunnel} goto refuse",
         ];
         let from_container = rules![
@@ -221,27 +227,20 @@ impl Builder<'_> {
         ];
         // The sender's host has decided. The tunnel is no way to the LAN or to a third host.
         let from_tunnel = rules!["ct state invalid drop", "oifname {bridges} accept", "ct status dnat accept", "drop"];
-        let from_outside = rules![
-            "ct status dnat accept",
-            // A container of another agent on this machine: the route to its address leads back to its bridge.
-            "ip saddr {pool} fib saddr . iif oif exists accept",
-            "drop",
-        ];
         self.contents.add_base_chain("forward", FILTER_FORWARD, forward);
         self.contents.add_chain("from_container", from_container);
         self.contents.add_chain("from_tunnel", from_tunnel);
-        self.contents.add_chain("from_outside", from_outside);
     }
 
     fn add_input(&mut self) {
         let Self { bridges, tunnel, subnets, plan, .. } = self;
-        let (pool, other_bits) = (plan.pools.containers, !PERMITTED_MARK);
+        let other_bits = !PERMITTED_MARK;
         let input = rules![
             "ct state established,related accept",
             "iifname {bridges} goto container_to_host",
             "iifname {tunnel} goto tunnel_to_host",
             "iifname \"lo\" accept",
-            "ip daddr {subnets} ip daddr @hosts goto outside_to_host",
+            "ip daddr {subnets} ip daddr @hosts drop",
         ];
         // A container with a way out reaches its own host, as on any Docker network, unless another firewall objects.
         let container_to_host = rules![
@@ -257,11 +256,9 @@ impl Builder<'_> {
         let is_member = plan.networks.values().any(|network| has_host(plan, network));
         tunnel_to_host.extend(is_member.then(|| format!("ip daddr {subnets} accept")));
         tunnel_to_host.extend(rules!["goto refuse"]);
-        let outside_to_host = rules!["ip saddr {pool} fib saddr . iif oif exists accept", "drop"];
         self.contents.add_base_chain("input", FILTER_INPUT, input);
         self.contents.add_chain("container_to_host", container_to_host);
         self.contents.add_chain("tunnel_to_host", tunnel_to_host);
-        self.contents.add_chain("outside_to_host", outside_to_host);
     }
 
     fn add_output(&mut self) {

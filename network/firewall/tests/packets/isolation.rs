@@ -1,10 +1,9 @@
 //! Who reaches whom.
 
-use dunlin_firewall::Firewall;
 use nix::sys::socket::{getsockopt, sockopt};
 
 use crate::lab::ip;
-use crate::namespace::{Namespace, PATIENCE, SILENCE, exchange_udp, is_unreachable, receive};
+use crate::namespace::{PATIENCE, SILENCE, exchange_udp, is_unreachable, receive};
 
 #[test]
 fn members_reach_each_other_and_are_seen_with_their_own_address() {
@@ -241,22 +240,4 @@ fn office_network_inside_the_pool_still_reaches_the_host() {
     lab.apply();
     lab.lan.open("10.200.77.1:22", &lab.one.net.listen(22));
     lab.one.net.open("10.200.77.9:22", &lab.lan.listen(22));
-}
-
-#[test]
-fn containers_of_two_agents_on_one_machine_reach_each_other_as_members() {
-    let mut lab = lab!();
-    let (client, stranger) = (lab.container("10.200.1.2", &["a"]), lab.container("10.200.1.3", &["b"]));
-    lab.one.net.run("ip link add dlc0 type bridge; ip address add 10.200.2.1/24 dev dlc0; ip link set dlc0 up");
-    let server = Namespace::new().unwrap();
-    lab.one.attach(&server, "dlc0", "10.200.2.2");
-    lab.edit(|plan| plan.live.extend([ip("10.200.2.2")]));
-    lab.join("10.200.2.2", &["a"]);
-    lab.one.apply();
-    let mut config = lab.one.config.clone();
-    [config.table, config.tunnel_device, config.bridge_prefix] = ["dunlin-3c4d", "dlu", "dlc"].map(str::to_owned);
-    lab.one.net.enter(|| Firewall::new(config)?.apply(&lab.two.plan)).unwrap();
-    let listener = server.listen(80);
-    assert_eq!(client.open("10.200.2.2:80", &listener).seen_as, ip("10.200.1.2"));
-    assert!(stranger.is_refused("10.200.2.2:80"));
 }

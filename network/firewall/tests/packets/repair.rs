@@ -150,6 +150,8 @@ fn removal_leaves_only_the_rules_of_others() {
     let _container = lab.container("10.200.1.2", &["a"]);
     for iptables in IPTABLES {
         lab.one.add_engine_rules(iptables);
+        // An operator's rule may name a device that is called like our table.
+        lab.one.net.run(&format!("{iptables} -A INPUT -i dunlin-1a2b -j ACCEPT"));
     }
     let list = "nft --stateless list ruleset; iptables-legacy -S";
     let before = lab.one.net.run(list);
@@ -179,6 +181,7 @@ fn host_without_a_subnet_gets_its_rules_when_it_wins_one() {
 
 /// 50 networks with 200 containers each, four of them local, in services of ten. Prints the times with `--nocapture`.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the times are printed and not judged")]
 fn large_plan_changes_by_differences() {
     let mut lab = lab!();
     let (client, server) = (lab.container("10.200.1.2", &["stack0"]), lab.container("10.200.2.2", &["stack0"]));
