@@ -1,5 +1,7 @@
 //! The address ranges of a cluster: which ones may be used, and the order in which a claim searches them.
 
+use alloc::format;
+use alloc::string::String;
 use core::cmp::Reverse;
 use core::fmt;
 use core::net::Ipv4Addr;
@@ -41,16 +43,31 @@ pub enum PoolError {
     Public(Ipv4Net),
 }
 
+impl PoolError {
+    /// What is wrong, for people.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        match self {
+            Self::Size(range) => format!("{range} has the wrong size"),
+            Self::HostBits(range) => format!("{range} does not begin its range"),
+            Self::Public(range) => format!("{range} is not private"),
+        }
+    }
+
+    /// What to do about it, for people.
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::Size(_) => format!("choose a prefix from /{} to /{}", RANGE_PREFIXES.start(), RANGE_PREFIXES.end()),
+            Self::HostBits(range) => format!("write {}", range.trunc()),
+            Self::Public(_) => "choose a part of 10.0.0.0/8, for example".into(),
+        }
+    }
+}
+
 impl fmt::Display for PoolError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (shortest, longest) = (RANGE_PREFIXES.start(), RANGE_PREFIXES.end());
-        match self {
-            Self::Size(range) => {
-                write!(f, "{range} has the wrong size; choose a prefix from /{shortest} to /{longest}")
-            }
-            Self::HostBits(range) => write!(f, "{range} does not begin its range; write {}", range.trunc()),
-            Self::Public(range) => write!(f, "{range} is not private; choose a part of 10.0.0.0/8, for example"),
-        }
+        write!(f, "{}; {}", self.cause(), self.remedy())
     }
 }
 

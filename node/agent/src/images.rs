@@ -49,7 +49,7 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
         }
         match relay::resolve_image(&context.net, node, lookup).await {
             Ok(answer) => return answer,
-            Err(problem) => tracing::debug!(%node, why = problem.text, "a node was not asked for a digest"),
+            Err(problem) => tracing::debug!(%node, why = %problem, "a node was not asked for a digest"),
         }
     }
     None

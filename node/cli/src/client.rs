@@ -191,6 +191,7 @@ impl Client {
         let unreadable = || ErrorBody {
             error: format!("the agent answered {status}: {}", String::from_utf8_lossy(&text)),
             kind: String::new(),
+            reason: None,
             remedy: String::new(),
         };
         Err(Failure::from_api(serde_json::from_slice(&text).unwrap_or_else(|_| unreadable())))

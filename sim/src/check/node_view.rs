@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use dunlin_core::contract::RolloutOrder;
+use dunlin_core::contract::{RolloutOrder, WaitReason};
 use dunlin_core::placement::{self, Ground, Misfit, Scene, Waiting};
 use dunlin_core::view::Known;
 use dunlin_core::{Node, query};
@@ -63,7 +63,7 @@ pub(crate) fn refuses(node: &Node, me: NodeId, replica: &ReplicaKey, now: Instan
 /// Why replicas wait for which it knows no place, by their names. What some node could take is about to be claimed, which is no reason.
 pub(crate) fn waiting(node: &Node) -> BTreeMap<String, String> {
     let rows = query::allocations(node).into_iter();
-    let waiting = rows.filter(|row| row.phase == "waiting" && row.detail != "about to be claimed");
+    let waiting = rows.filter(|row| row.reason.is_some_and(WaitReason::is_blocking));
     waiting.map(|row| (row.replica, row.detail)).collect()
 }
 

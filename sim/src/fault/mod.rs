@@ -12,7 +12,7 @@ pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::Exit;
+use dunlin_core::contract::{AgentProblem, Exit, Problem};
 use dunlin_gossip::limits::MAX_CLOCK_AHEAD;
 use dunlin_gossip::rng::Rng;
 use dunlin_gossip::wire::WireVersion;
@@ -235,7 +235,11 @@ impl World {
             ("deploys-refused", self.operator.refused.len() as u64),
             (
                 "clocks-refused",
-                self.operator.refused.iter().filter(|text| text.starts_with("this node's clock is")).count() as u64,
+                self.operator
+                    .refused
+                    .iter()
+                    .filter(|problem| matches!(problem, Problem::Agent(AgentProblem::ClockOff { .. })))
+                    .count() as u64,
             ),
         ];
         bites.extend(of_net.into_iter().filter(|(_, count)| *count > 0));

@@ -6,7 +6,7 @@ pub(crate) mod temporary_services;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_core::contract::{Ack, Input, OrderEdit, ProblemKind, Reply, Request, RequestId};
+use dunlin_core::contract::{Ack, Input, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId};
 use dunlin_gossip::canary::COMPILED_IN;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -74,7 +74,7 @@ pub(crate) struct Operator {
     /// Acknowledged writes, in order of acknowledgement.
     pub(crate) promises: Vec<Promise>,
     /// Writes that were refused or ended in a time-out.
-    pub(crate) refused: Vec<String>,
+    pub(crate) refused: Vec<Problem>,
 }
 
 impl Operator {
@@ -400,13 +400,13 @@ impl World {
             }
             (Pending::Removal { about, .. }, Reply::Problem(problem)) => {
                 // After any other answer it may still come true.
-                if matches!(problem.kind, ProblemKind::BadRequest | ProblemKind::NotFound | ProblemKind::Denied) {
+                if matches!(problem.kind(), ProblemKind::BadRequest | ProblemKind::NotFound | ProblemKind::Denied) {
                     let host = &mut self.hosts[about as usize];
                     (host.is_removed, host.unconfirmed) = (false, None);
                 }
-                self.operator.refused.push(problem.text);
+                self.operator.refused.push(problem);
             }
-            (Pending::Write { .. }, Reply::Problem(problem)) => self.operator.refused.push(problem.text),
+            (Pending::Write { .. }, Reply::Problem(problem)) => self.operator.refused.push(problem),
             (Pending::Admit { newcomer, .. }, Reply::Problem(_)) => self.turned_away(from, newcomer),
             (_, reply) => self.violation("reply", format!("host {from} answers {reply:?}")),
         }

@@ -1,6 +1,7 @@
 //! Own writes: staged, persisted as one commit, and only then merged, told and spread.
 
-use alloc::string::ToString;
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -67,37 +68,46 @@ pub enum WriteError {
     Leaving,
 }
 
-impl fmt::Display for WriteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl WriteError {
+    /// What is wrong, for people.
+    #[must_use]
+    pub fn cause(&self) -> String {
         match self {
-            Self::DiskFailed => {
-                f.write_str("this node's disk failed; write to another node, then look at this one's log")
-            }
-            Self::TooMany { given } => {
-                write!(f, "{given} values in one batch; at most {MAX_BATCH} can be written at once: split the stack")
-            }
-            Self::TooLarge { id, bytes } => {
-                let most = MAX_RECORD - ENVELOPE_ROOM;
-                write!(f, "{id:?} has {bytes} bytes; a record may have {most} and its key {MAX_KEY}")
-            }
+            Self::DiskFailed => "this node's disk failed".into(),
+            Self::TooMany { given } => format!("{given} values in one batch"),
+            Self::TooLarge { id, bytes } => format!("{id:?} has {bytes} bytes"),
             Self::ClockOff { by, ahead } => {
                 let side = if *ahead { "ahead of" } else { "behind" };
-                write!(
-                    f,
-                    "this node's clock is {} s {side} its peers'; set it (NTP), or write to another node",
-                    by.as_secs()
-                )
+                format!("this node's clock is {} s {side} its peers'", by.as_secs())
             }
-            Self::TooFast { wait } => {
-                let (seconds, share) = (wait.as_secs() + 1, WRITE_RATE / 1_024);
-                write!(
-                    f,
-                    "this node was asked for more writes than the {share} KiB a second that one node may spread; try again in \
-                     {seconds} s, put several changes into one deploy, or stop what writes in a loop"
-                )
+            Self::TooFast { .. } => {
+                let share = WRITE_RATE / 1_024;
+                format!("this node was asked for more writes than the {share} KiB a second that one node may spread")
             }
-            Self::Leaving => f.write_str("this node is leaving the cluster; write to another node"),
+            Self::Leaving => "this node is leaving the cluster".into(),
         }
+    }
+
+    /// What to do about it, for people.
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        match self {
+            Self::DiskFailed => "write to another node, then look at this one's log".into(),
+            Self::TooMany { .. } => format!("at most {MAX_BATCH} can be written at once: split the stack"),
+            Self::TooLarge { .. } => format!("a record may have {} and its key {MAX_KEY}", MAX_RECORD - ENVELOPE_ROOM),
+            Self::ClockOff { .. } => "set it (NTP), or write to another node".into(),
+            Self::TooFast { wait } => format!(
+                "try again in {} s, put several changes into one deploy, or stop what writes in a loop",
+                wait.as_secs() + 1
+            ),
+            Self::Leaving => "write to another node".into(),
+        }
+    }
+}
+
+impl fmt::Display for WriteError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.cause(), self.remedy())
     }
 }
 
@@ -191,7 +201,7 @@ impl Gossip {
         self.paces.write(self.now, writes.len(), bytes).map_err(|(wait, is_news)| {
             let error = WriteError::TooFast { wait };
             if is_news {
-                Self::notice(NoticeLevel::Warn, alloc::format!("a write was refused: {error}"), out);
+                Self::notice(NoticeLevel::Warn, format!("a write was refused: {error}"), out);
             }
             error
         })
@@ -375,7 +385,7 @@ impl Gossip {
     pub(super) fn persist_failed(&mut self, why: &str, out: &mut GossipOutputs) {
         self.failed = true;
         self.waiting.clear();
-        Self::notice(NoticeLevel::Error, alloc::format!("the disk failed: {why}"), out);
+        Self::notice(NoticeLevel::Error, format!("the disk failed: {why}"), out);
         out.event(GossipEvent::Fatal(
             "the disk failed, so that nothing can be accepted or claimed any more: ".to_string() + why,
         ));

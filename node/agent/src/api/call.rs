@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dunlin_core::contract::{DeployOptions, Problem, ProblemKind, Reply, Request};
+use dunlin_core::contract::{AgentProblem, DeployOptions, Problem, Reply, Request};
 use dunlin_core::images::Pinning;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedRow, Rostered};
@@ -174,8 +174,7 @@ impl Door {
     }
 
     async fn ask<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Problem> {
-        let stopping =
-            || Problem { kind: ProblemKind::Unavailable, text: "the agent is stopping; ask another node".into() };
+        let stopping = || Problem::from(AgentProblem::Stopping);
         let (sender, answer) = oneshot::channel();
         self.calls.send(call(sender)).await.map_err(|_| stopping())?;
         answer.await.map_err(|_| stopping())

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::contract::{Ack, DeployOptions, Problem, ProblemKind, Request};
+use dunlin_core::contract::{Ack, DeployOptions, Problem, Request};
 use dunlin_core::storage::{Decided, Deploy, FoundHome, Survey};
 use dunlin_gossip::model::Asker;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -67,10 +67,9 @@ async fn decide(context: &Context, mut deploy: Deploy, options: &DeployOptions) 
         }
         None => Survey::new(),
     };
-    deploy.decide(&cluster, &survey).map_err(|obstacles| {
-        let lines: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
-        Problem { kind: ProblemKind::BadRequest, text: lines.join("\n") }
-    })
+    deploy
+        .decide(&cluster, &survey)
+        .map_err(|obstacles| Problem::Several(obstacles.iter().map(Problem::from).collect()))
 }
 
 /// Records where data was found, on all nodes. A node that learnt of the services first would start them without it.

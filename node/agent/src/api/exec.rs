@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Buf as _;
-use dunlin_core::contract::{Problem, ProblemKind};
+use dunlin_core::contract::{Problem, RequestProblem};
 use dunlin_gossip::model::Asker;
 use futures_util::StreamExt as _;
 use futures_util::stream;
@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body;
 
 use super::Context;
-use super::routes::{Answer, BODY, by_name, endless, parse, problem, reader};
+use super::routes::{Answer, BODY, by_name, endless, parse, reader};
 use super::session::ExecBody;
 use crate::api::exec_events::Wanted;
 use crate::api::relay::{self, Words};
@@ -28,8 +28,8 @@ where
     let words = body.into_data_stream().map(|piece| piece.ok().map(|mut piece| piece.copy_to_bytes(piece.remaining())));
     let (line, words) = first_line(words.boxed()).await?;
     let command: ExecBody = parse(&line)?;
-    let nothing = || problem(ProblemKind::BadRequest, "there is no program, or no allocation with that id".into());
-    let wanted = Wanted::new(&command, by.clone(), context.me).ok_or_else(nothing)?;
+
+    let wanted = Wanted::new(&command, by.clone(), context.me).ok_or(RequestProblem::InvalidCommand)?;
     let place = reader(context)?;
     let node = context.door.command(wanted).await?;
     match relay::exec(context.me, &context.net, &context.drivers, (node, by), command, words).await {
@@ -44,14 +44,12 @@ async fn first_line(mut words: Words) -> Result<(Vec<u8>, Words), Problem> {
     loop {
         let piece = tokio::time::timeout(BODY, words.next()).await.ok().flatten().flatten();
         let Some(mut piece) = piece else {
-            let text = "the request's body has no first line, with the command as JSON".to_owned();
-            return Err(problem(ProblemKind::BadRequest, text));
+            return Err(RequestProblem::MissingCommandLine.into());
         };
         let end = piece.iter().position(|byte| *byte == b'\n');
         line.extend_from_slice(&piece.split_to(end.unwrap_or(piece.len())));
         if line.len() > MAX_COMMAND {
-            let text = format!("the command is longer than {MAX_COMMAND} bytes; let it read the rest from its input");
-            return Err(problem(ProblemKind::BadRequest, text));
+            return Err(RequestProblem::CommandTooLong { limit: MAX_COMMAND }.into());
         }
         if end.is_some() {
             piece.advance(1);
@@ -86,6 +84,6 @@ mod tests {
         assert!(first_line(said(&["{}"])).await.is_err());
         let long = stream::iter(std::iter::repeat_with(|| Some(Bytes::from(vec![b' '; 1_024]))));
         let refused = first_line(long.boxed()).await.err().unwrap();
-        assert!(refused.text.contains("longer than"), "{}", refused.text);
+        assert_eq!(refused, RequestProblem::CommandTooLong { limit: MAX_COMMAND }.into());
     }
 }

@@ -1,6 +1,6 @@
 //! Who runs a command in which replica (`dunlin exec`): an event of the node that was asked, and of that which runs it.
 
-use dunlin_core::contract::{AllocationEvent, Event, Problem, ProblemKind};
+use dunlin_core::contract::{AllocationEvent, Event, Problem, ServiceProblem};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker};
 
@@ -39,10 +39,7 @@ impl Agent {
             let alloc = known.allocations.get(alloc)?;
             Some((*node, alloc.replica.clone()))
         });
-        let (node, replica) = found.ok_or_else(|| {
-            let text = format!("there is no allocation {alloc} any more; dunlin ps");
-            Problem { kind: ProblemKind::NotFound, text }
-        })?;
+        let (node, replica) = found.ok_or(ServiceProblem::AllocationGone { id: *alloc })?;
         let exec = AllocationEvent::Exec { by: by.clone(), via: read::name(&self.node, *at), program: program.clone() };
         self.log(&Event { at: clock::wall(), ..Event::about_replica(node, &replica, exec) });
         Ok(node)

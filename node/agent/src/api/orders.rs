@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::contract::{OrderEdit, Problem, ProblemKind, Request};
+use dunlin_core::contract::{NodeProblem, OrderEdit, Problem, Request};
 use dunlin_gossip::model::{Asker, Taint, TaintEffect};
 use hyper::StatusCode;
 
 use super::Context;
-use super::routes::{Answer, json, keep, problem, within};
+use super::routes::{Answer, json, keep, within};
 use super::types::{OrderNodeBody, OrderWord, OrderedNode};
 
 /// Orders something of a node.
 pub(super) async fn order(context: &Arc<Context>, by: &Asker, body: OrderNodeBody) -> Result<Answer, Problem> {
-    let edit = edit(&body).map_err(|text| problem(ProblemKind::BadRequest, text))?;
+    let edit = edit(&body)?;
     let OrderNodeBody { node, ack, timeout_ms, .. } = body;
     let meant = context.door.node(node).await?.known;
     let request = Request::Order { node: meant.node, edit, ack, timeout: within(timeout_ms) };
@@ -22,17 +22,14 @@ pub(super) async fn order(context: &Arc<Context>, by: &Asker, body: OrderNodeBod
     json(StatusCode::OK, &OrderedNode { id: meant.node.to_string(), name: meant.name, written })
 }
 
-fn edit(body: &OrderNodeBody) -> Result<OrderEdit, String> {
+fn edit(body: &OrderNodeBody) -> Result<OrderEdit, NodeProblem> {
     let has_lists = !(body.set.is_empty() && body.remove.is_empty());
     let takes_lists = matches!(body.order, OrderWord::Label | OrderWord::Taint);
     if has_lists != takes_lists {
-        return Err(format!(
-            "the order {}; set and remove belong to label and taint, and one of them must name something",
-            if takes_lists { "names nothing" } else { "takes no lists" }
-        ));
+        return Err(if takes_lists { NodeProblem::OrderNamesNothing } else { NodeProblem::OrderTakesNoLists });
     }
     if body.deadline_ms.is_some() && body.order != OrderWord::Drain {
-        return Err("a deadline without a drain; leave deadline_ms out".to_owned());
+        return Err(NodeProblem::DeadlineWithoutDrain);
     }
     Ok(match body.order {
         OrderWord::Cordon => OrderEdit::Cordon,
@@ -42,7 +39,7 @@ fn edit(body: &OrderNodeBody) -> Result<OrderEdit, String> {
         OrderWord::Label => {
             let pair = |text: &String| {
                 let pair = text.split_once('=').map(|(label, value)| (label.to_owned(), value.to_owned()));
-                pair.ok_or_else(|| format!("{text} is no label; write LABEL=VALUE, or LABEL- to take it back"))
+                pair.ok_or_else(|| NodeProblem::LabelWithoutValue { text: text.clone() })
             };
             let set: BTreeMap<String, String> = body.set.iter().map(pair).collect::<Result<_, _>>()?;
             OrderEdit::Label { set, remove: body.remove.clone() }
@@ -55,16 +52,14 @@ fn edit(body: &OrderNodeBody) -> Result<OrderEdit, String> {
     })
 }
 
-const TAINT: &str = "write KEY[=VALUE][:EFFECT], where EFFECT is no-schedule (the default) or no-execute";
-
-fn taint(text: &str) -> Result<Taint, String> {
-    Taint::read(text).ok_or_else(|| format!("{text} is no taint; {TAINT}"))
+fn taint(text: &str) -> Result<Taint, NodeProblem> {
+    Taint::read(text).ok_or_else(|| NodeProblem::UnreadableTaint { text: text.into() })
 }
 
 /// `KEY`, whatever its effect, or `KEY:EFFECT`.
-fn taken_back(text: &str) -> Result<(String, Option<TaintEffect>), String> {
+fn taken_back(text: &str) -> Result<(String, Option<TaintEffect>), NodeProblem> {
     let Some((key, effect)) = text.split_once(':') else { return Ok((text.to_owned(), None)) };
-    let effect = TaintEffect::named(effect).ok_or_else(|| format!("{text}- names no taint; {TAINT}"))?;
+    let effect = TaintEffect::named(effect).ok_or_else(|| NodeProblem::UnknownTaintEffect { text: text.into() })?;
     Ok((key.to_owned(), Some(effect)))
 }
 
@@ -73,7 +68,12 @@ mod tests {
     use super::*;
     use dunlin_core::contract::Ack;
 
-    fn read(order: OrderWord, deadline_ms: Option<u64>, set: &[&str], remove: &[&str]) -> Result<OrderEdit, String> {
+    fn read(
+        order: OrderWord,
+        deadline_ms: Option<u64>,
+        set: &[&str],
+        remove: &[&str],
+    ) -> Result<OrderEdit, NodeProblem> {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect();
         let (set, remove) = (list(set), list(remove));
         edit(&OrderNodeBody { node: String::new(), order, deadline_ms, set, remove, ack: Ack::Default, timeout_ms: 1 })

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{Problem, ProblemKind};
+use dunlin_core::contract::{NodeProblem, Problem, ProblemKind, RequestProblem, ServiceProblem};
 use dunlin_core::query::{self, ask, trust::Rostered};
 use dunlin_core::storage::Cluster;
 use dunlin_core::text::published_name;
@@ -59,18 +59,18 @@ pub(crate) fn json<T: Serialize>(rows: &T) -> Vec<u8> {
 /// The answer to a question about placement, as it is served.
 pub(crate) fn question(node: &Node, question: Question) -> Result<Vec<u8>, Problem> {
     let (view, voters) = (node.view(), &node.voters().voters);
-    let bad = |text| Problem { kind: ProblemKind::BadRequest, text };
+
     match question {
-        Question::Explain(replica) => ask::explain_at(node, &replica).map(|found| json(&found)).map_err(not_found),
+        Question::Explain(replica) => ask::explain_at(node, &replica).map(|found| json(&found)),
         Question::Plan { stack, decided, policies, options, warnings } => {
             let removals = node.check_replacement(&stack, &decided.services, &options)?;
             let view = view.with_homes(&decided.homes);
-            let mut plan = ask::plan(&view, voters, &stack, &decided.services, &policies).map_err(bad)?;
+            let mut plan = ask::plan(&view, voters, &stack, &decided.services, &policies)?;
             plan.warnings.splice(..0, decided.notes.iter().map(ToString::to_string));
             plan.warnings.extend(removals.into_iter().chain(warnings));
             Ok(json(&plan))
         }
-        Question::WhatIf(changes) => ask::suppose(view, voters, &changes).map(|supposed| json(&supposed)).map_err(bad),
+        Question::WhatIf(changes) => ask::suppose(view, voters, &changes).map(|supposed| json(&supposed)),
     }
 }
 
@@ -116,7 +116,7 @@ fn find_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<Rostered, 
             names.sort_unstable();
             let more = if names.len() > MAX_NAMES { ", ..." } else { "" };
             let shown = names.get(..MAX_NAMES).unwrap_or(&names).join(", ");
-            Err(not_found(format!("there is no node {text}; the nodes are {shown}{more}")))
+            Err(NodeProblem::NoSuchNode { text: text.into(), known: shown + more }.into())
         }
         ([], many) | (many, _) => {
             let describe = |known: &&Rostered| match state(known) {
@@ -124,8 +124,7 @@ fn find_node(node: &Node, text: &str, namesakes: Namesakes) -> Result<Rostered, 
                 None => known.node.to_string(),
             };
             let ids: Vec<String> = many.iter().map(describe).collect();
-            let text = format!("{text} could be node {}; use the id", ids.join(" or "));
-            Err(Problem { kind: ProblemKind::BadRequest, text })
+            Err(RequestProblem::AmbiguousNode { text: text.into(), matches: ids }.into())
         }
     }
 }
@@ -135,8 +134,7 @@ pub(crate) fn service_key(text: &str) -> Result<ServiceKey, Problem> {
     let parse = |(stack, service)| {
         Some(ServiceKey { stack: StackName::new(stack).ok()?, service: ServiceName::new(service).ok()? })
     };
-    let wrong =
-        || Problem { kind: ProblemKind::BadRequest, text: format!("{text} is no service; write STACK/SERVICE") };
+    let wrong = || RequestProblem::NotAServiceKey { text: text.into() }.into();
     text.split_once('/').and_then(parse).ok_or_else(wrong)
 }
 
@@ -146,11 +144,10 @@ pub(crate) fn service(node: &Node, text: &str) -> Result<ServiceKey, Problem> {
     let found: Vec<&ServiceKey> = node.view().services().keys().filter(means).collect();
     match found.as_slice() {
         [one] => Ok((*one).clone()),
-        [] => Err(not_found(format!("there is no service {text}; `dunlin services` lists them"))),
+        [] => Err(ServiceProblem::NoSuchService { name: text.into() }.into()),
         many => {
             let names: Vec<String> = many.iter().map(ToString::to_string).collect();
-            let text = format!("{text} could be {}; write the stack as well", names.join(" or "));
-            Err(Problem { kind: ProblemKind::BadRequest, text })
+            Err(RequestProblem::AmbiguousName { text: text.into(), matches: names }.into())
         }
     }
 }
@@ -166,15 +163,18 @@ pub(crate) fn restarted(node: &Node, names: &[String]) -> Result<BTreeSet<Servic
         let stacked: BTreeSet<ServiceKey> = services.map(|(key, _)| key.clone()).collect();
         match service(node, text) {
             Ok(one) if stacked.iter().any(|other| *other != one) => {
-                let text = format!("{text} could be {one} or the whole stack; write {one}, or {stack}/");
-                return Err(Problem { kind: ProblemKind::BadRequest, text });
+                return Err(RequestProblem::ServiceOrStack {
+                    text: text.to_string(),
+                    service: one.to_string(),
+                    stack: stack.to_string(),
+                }
+                .into());
             }
             Ok(one) => drop(all.insert(one)),
-            Err(problem) if stacked.is_empty() || problem.kind != ProblemKind::NotFound => {
+            Err(problem) if stacked.is_empty() || problem.kind() != ProblemKind::NotFound => {
                 let of_replica = text.rsplit_once('.').and_then(|(name, _)| service(node, name).ok());
                 return Err(of_replica.map_or(problem, |service| {
-                    let text = format!("{text} is one replica, and they start anew together; dunlin restart {service}");
-                    Problem { kind: ProblemKind::BadRequest, text }
+                    ServiceProblem::IsAReplica { text: text.to_string(), key: service }.into()
                 }));
             }
             Err(_) => all.extend(stacked),
@@ -188,16 +188,11 @@ pub(crate) fn revision(node: &Node, service: &ServiceKey, text: &str) -> Result<
     let rows = query::rollouts(node).into_iter().find(|row| row.service == service.to_string());
     let all = rows.map(|row| row.revisions).unwrap_or_default();
     let meant: Vec<String> = all.into_iter().map(|row| row.revision).filter(|id| id.starts_with(text)).collect();
+    let unknown = || ServiceProblem::NoSuchRevision { key: service.clone(), text: text.into() }.into();
     match meant.as_slice() {
-        [one] => RevisionId::parse(one).ok_or_else(|| not_found(format!("{one} is no revision"))),
-        [] => {
-            let text = format!("{service} has no revision {text}; `dunlin rollout history {service}` lists them");
-            Err(not_found(text))
-        }
-        many => {
-            let text = format!("{text} could be {}; write more of it", many.join(" or "));
-            Err(Problem { kind: ProblemKind::BadRequest, text })
-        }
+        [one] => RevisionId::parse(one).ok_or_else(unknown),
+        [] => Err(unknown()),
+        many => Err(RequestProblem::AmbiguousRevision { text: text.into(), matches: many.to_vec() }.into()),
     }
 }
 
@@ -205,11 +200,10 @@ pub(crate) fn revision(node: &Node, service: &ServiceKey, text: &str) -> Result<
 pub(crate) fn conflict(node: &Node, text: &str) -> Result<RecordId, Problem> {
     match query::conflict_named(node, text).as_slice() {
         [(_, register)] => Ok(register.clone()),
-        [] => Err(not_found(format!("{text} is in no conflict; `dunlin conflicts` lists what is"))),
+        [] => Err(RequestProblem::NoSuchConflict { text: text.into() }.into()),
         many => {
-            let names: Vec<&str> = many.iter().map(|(name, _)| name.as_str()).collect();
-            let text = format!("{text} could be {}; write the stack as well", names.join(" or "));
-            Err(Problem { kind: ProblemKind::BadRequest, text })
+            let names = many.iter().map(|(name, _)| name.clone()).collect();
+            Err(RequestProblem::AmbiguousName { text: text.into(), matches: names }.into())
         }
     }
 }
@@ -217,15 +211,12 @@ pub(crate) fn conflict(node: &Node, text: &str) -> Result<RecordId, Problem> {
 /// The allocation whose output a client wants, and its node.
 pub(crate) fn locate(node: &Node, of: OutputOf) -> Result<Located, Problem> {
     let found = match of {
-        OutputOf::Replica { name, follow } => query::logs_of(node, &name, follow)
-            .ok_or_else(|| format!("nothing runs that is called {name}; `dunlin ps` lists what runs")),
-        OutputOf::Allocation(id) => query::node_of_allocation(node, id)
-            .map(|at| (at, id))
-            .ok_or_else(|| format!("this node knows no allocation {id}; ask the node that ran it")),
+        OutputOf::Replica { name, follow } => {
+            query::logs_of(node, &name, follow).ok_or(ServiceProblem::NothingRuns { text: name })
+        }
+        OutputOf::Allocation(id) => {
+            query::node_of_allocation(node, id).map(|at| (at, id)).ok_or(ServiceProblem::UnknownAllocation { id })
+        }
     };
-    found.map(|(node, alloc)| Located { node, alloc }).map_err(not_found)
-}
-
-fn not_found(text: String) -> Problem {
-    Problem { kind: ProblemKind::NotFound, text }
+    found.map(|(node, alloc)| Located { node, alloc }).map_err(Problem::from)
 }

@@ -1,30 +1,20 @@
-//! The answers to requests that fail: a status and the error document `{error, kind, remedy}`.
+//! The answers to requests that fail: a status and the error document `{error, kind, reason, remedy}`.
 
-use dunlin_core::contract::{Problem, ProblemKind};
+use dunlin_core::contract::{Message, Problem, ProblemKind, RequestProblem};
 use hyper::{Method, StatusCode, header};
 
-use super::routes::{Answer, document, problem};
+use super::routes::{Answer, document};
 use super::table::Route;
 use super::types::{ErrorBody, status_of};
 
-/// The error document: what was wrong, and after the last semicolon what to do about it.
+/// Answers with the status and the error document of a problem.
 pub(super) fn refuse(problem: &Problem) -> Answer {
-    let (error, remedy) = match problem.text.rsplit_once("; ") {
-        Some((error, remedy)) => (error.to_owned(), remedy.to_owned()),
-        None => (problem.text.clone(), String::new()),
-    };
-    let kind = match problem.kind {
-        ProblemKind::BadRequest => "bad-request",
-        ProblemKind::NotFound => "not-found",
-        ProblemKind::Denied => "denied",
-        ProblemKind::TooMany => "too-many",
-        ProblemKind::Unavailable => "unavailable",
-        ProblemKind::TimedOut => "timed-out",
-    };
-    let body = serde_json::to_vec(&ErrorBody { error, kind: kind.into(), remedy }).unwrap_or_default();
-    let status = StatusCode::from_u16(status_of(problem.kind)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let (Message { error, remedy }, kind) = (problem.message(), problem.kind());
+    let body = ErrorBody { error, kind: kind.as_str().into(), reason: Some(problem.code().into()), remedy };
+    let body = serde_json::to_vec(&body).unwrap_or_default();
+    let status = StatusCode::from_u16(status_of(kind)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut answer = document(status, body.into());
-    if problem.kind == ProblemKind::TooMany {
+    if kind == ProblemKind::TooMany {
         answer.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
     }
     answer
@@ -33,16 +23,12 @@ pub(super) fn refuse(problem: &Problem) -> Answer {
 /// Answers a request that matches no route: 405 if other methods work at its path, else 404.
 pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
     let allowed = Route::methods_at(path);
+    let (method, path) = (method.to_string(), path.to_owned());
     if allowed.is_empty() {
-        let text = format!("there is nothing to {method} at {path}; GET /v1/openapi.json lists what there is");
-        return refuse(&problem(ProblemKind::NotFound, text));
+        return refuse(&RequestProblem::NoSuchRoute { method, path }.into());
     }
-    let body = ErrorBody {
-        error: format!("{path} does not take {method}"),
-        kind: "method-not-allowed".into(),
-        remedy: format!("use {}", allowed.join(" or ")),
-    };
-    let mut answer = document(StatusCode::METHOD_NOT_ALLOWED, serde_json::to_vec(&body).unwrap_or_default().into());
+    let names = allowed.iter().map(ToString::to_string).collect();
+    let mut answer = refuse(&RequestProblem::WrongMethod { method, path, allowed: names }.into());
     if let Ok(allowed) = allowed.join(", ").parse() {
         answer.headers_mut().insert(header::ALLOW, allowed);
     }
@@ -51,6 +37,9 @@ pub(super) fn refuse_unknown(method: &Method, path: &str) -> Answer {
 
 #[cfg(test)]
 mod tests {
+    use dunlin_core::contract::{AgentProblem, ServiceProblem};
+    use http_body_util::BodyExt as _;
+
     use super::*;
 
     #[test]
@@ -63,12 +52,19 @@ mod tests {
         assert_eq!(refuse_unknown(&Method::PUT, "/v1/nothing").status(), StatusCode::NOT_FOUND);
     }
 
-    #[test]
-    fn an_error_says_what_and_what_to_do() {
-        let refused = refuse(&problem(ProblemKind::NotFound, "there is no service x; dunlin services".into()));
+    #[tokio::test]
+    async fn error_document_has_error_kind_reason_and_remedy() {
+        let refused = refuse(&ServiceProblem::NoSuchService { name: "a; b".into() }.into());
         assert_eq!(refused.status(), StatusCode::NOT_FOUND);
         assert!(refused.headers().get(header::RETRY_AFTER).is_none());
-        let refused = refuse(&problem(ProblemKind::TooMany, "too many writes; try again in 1 s".into()));
+        let body = refused.into_body().collect().await.expect("a whole body").to_bytes();
+        let expected = serde_json::json!({"error": "there is no service a; b", "kind": "not-found", "reason": "no-such-service", "remedy": "`dunlin services` lists them"});
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&body).expect("JSON"), expected);
+    }
+
+    #[test]
+    fn too_many_is_429_with_retry_after() {
+        let refused = refuse(&AgentProblem::TooManyStreams { limit: 1 }.into());
         assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
         assert!(refused.headers().get(header::RETRY_AFTER).is_some());
     }

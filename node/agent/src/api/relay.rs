@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_core::contract::{Problem, ProblemKind};
+use dunlin_core::contract::{AgentProblem, Problem};
 use dunlin_core::images::{Lookup, Resolved};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Asker, VolumeName};
@@ -145,8 +145,8 @@ fn pieces<T: Send>(from: mpsc::Receiver<T>) -> impl Stream<Item = T> + Send {
     stream::unfold(from, |mut from| async { from.recv().await.map(|piece| (piece, from)) })
 }
 
-fn unavailable(text: String) -> Problem {
-    Problem { kind: ProblemKind::Unavailable, text }
+fn unavailable(error: String) -> Problem {
+    AgentProblem::RelayFailed { error }.into()
 }
 
 /// Asks another agent; what follows its consent is the answer.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_core::contract::{Problem, ProblemKind, Reply, Request, RolloutOrder, Written};
+use dunlin_core::contract::{
+    AgentProblem, Problem, Reply, Request, RequestProblem, RolloutOrder, TokenProblem, Written,
+};
 use dunlin_core::requests::contradictions::unanswered_stack;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -146,16 +148,12 @@ async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
 }
 
 async fn explain(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> {
-    let replica = query
-        .text("replica")
-        .ok_or_else(|| problem(ProblemKind::BadRequest, "say which replica: explain?replica=shop/web.1".into()))?;
+    let replica = query.text("replica").ok_or(RequestProblem::MissingReplica { route: "explain" })?;
     asked(context, Question::Explain(replica.to_owned())).await
 }
 
 async fn resolve_name(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> {
-    let name = query
-        .text("name")
-        .ok_or_else(|| problem(ProblemKind::BadRequest, "say which name: dns?name=web.shop".into()))?;
+    let name = query.text("name").ok_or(RequestProblem::MissingName)?;
     Ok(document(StatusCode::OK, context.door.resolve(name.to_owned()).await?.into()))
 }
 
@@ -203,16 +201,12 @@ async fn remove(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answe
 async fn resolve(context: &Arc<Context>, by: &Asker, body: &[u8]) -> Result<Answer, Problem> {
     let ResolveBody { what, keep, ack, timeout_ms } = parse(body)?;
     let register = context.door.conflict(what).await?;
-    let keep = u64::from_str_radix(&keep, 16).map_err(|_| {
-        problem(ProblemKind::BadRequest, format!("{keep} names no version; `dunlin conflicts` lists them"))
-    })?;
+    let keep = u64::from_str_radix(&keep, 16).map_err(|_| RequestProblem::NotAVersion { text: keep.clone() })?;
     written(context, by, Request::Resolve { register, keep, ack, timeout: within(timeout_ms) }).await
 }
 
 async fn remove_token(context: &Arc<Context>, by: &Asker, id: &str) -> Result<Answer, Problem> {
-    let id = u64::from_str_radix(id, 16).map_err(|_| {
-        problem(ProblemKind::BadRequest, format!("{id} is no token's id; `dunlin token ls` lists them"))
-    })?;
+    let id = u64::from_str_radix(id, 16).map_err(|_| RequestProblem::NotAToken { text: id.into() })?;
     written(context, by, Request::RemoveTokens(vec![TokenId(id)])).await
 }
 
@@ -237,11 +231,10 @@ async fn new_token(context: &Arc<Context>, by: &Asker, body: TokenBody) -> Resul
     let created = clock::wall();
     let expires = created.plus(Duration::from_secs(body.ttl_s));
     if body.ttl_s == 0 || body.label.len() > 200 {
-        let text = "a token needs a lifetime above 0 s and a label of at most 200 bytes";
-        return Err(problem(ProblemKind::BadRequest, text.into()));
+        return Err(TokenProblem::InvalidLifetimeOrLabel.into());
     }
     let token = JoinToken::generate(credentials.cluster, credentials.authority.fingerprint(), me, expires)
-        .map_err(|e| problem(ProblemKind::Unavailable, e.to_string()))?;
+        .map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
     let secret_hash = token.secret_hash();
     let kept = Token { id: token.id, secret_hash, issuer: me, label: body.label, created, expires, uses: body.uses };
     let written = keep(context, by, Request::CreateToken(kept)).await?;
@@ -275,10 +268,10 @@ async fn logs(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> 
     let part = Part { follow: query.flag("follow")?, tail };
     let of = match (query.text("allocation").map(AllocId::parse), query.text("replica")) {
         (Some(Some(id)), _) => OutputOf::Allocation(id),
-        (Some(None), _) => return Err(problem(ProblemKind::BadRequest, "allocation is no allocation's id".into())),
+        (Some(None), _) => return Err(RequestProblem::NotAnAllocation.into()),
         (None, Some(name)) => OutputOf::Replica { name: name.to_owned(), follow: part.follow },
         (None, None) => {
-            return Err(problem(ProblemKind::BadRequest, "say which replica: logs?replica=shop/web.1".into()));
+            return Err(RequestProblem::MissingReplica { route: "logs" }.into());
         }
     };
     let place = reader(context)?;
@@ -290,9 +283,9 @@ async fn logs(context: &Arc<Context>, query: &Query) -> Result<Answer, Problem> 
 }
 
 /// A problem with another node, under that one's name: the network knows nodes by their ids alone.
-pub(super) async fn by_name(context: &Context, node: NodeId, Problem { kind, text }: Problem) -> Problem {
+pub(super) async fn by_name(context: &Context, node: NodeId, problem: Problem) -> Problem {
     let name = context.door.names(vec![node]).await.map_or_else(|_| node.to_string(), |names| names.concat());
-    Problem { kind, text: text.replace(&node.to_string(), &name) }
+    AgentProblem::RelayFailed { error: problem.to_string().replace(&node.to_string(), &name) }.into()
 }
 
 async fn round_trips(context: &Arc<Context>) -> Result<Answer, Problem> {
@@ -304,19 +297,16 @@ async fn round_trips(context: &Arc<Context>) -> Result<Answer, Problem> {
     let row = |(node, trips): &(NodeId, Result<Trips, Problem>)| RoundTripsRow {
         node: name(node),
         rtt_us: trips.iter().flatten().map(|(peer, us)| (name(peer), *us)).collect(),
-        error: trips.as_ref().err().map(|problem| problem.text.replace(&node.to_string(), &name(node))),
+        error: trips.as_ref().err().map(|problem| problem.to_string().replace(&node.to_string(), &name(node))),
     };
     json(StatusCode::OK, &found.iter().map(row).collect::<Vec<_>>())
 }
 
 /// A place for an answer without a known end.
 pub(super) fn reader(context: &Context) -> Result<OwnedSemaphorePermit, Problem> {
-    let full = || {
-        let what = "clients follow logs or events, or run commands, here already";
-        let text = format!("{MAX_READERS} {what}; end some, or ask another node");
-        problem(ProblemKind::TooMany, text)
-    };
-    Arc::clone(&context.readers).try_acquire_owned().map_err(|_| full())
+    Arc::clone(&context.readers)
+        .try_acquire_owned()
+        .map_err(|_| AgentProblem::TooManyStreams { limit: MAX_READERS }.into())
 }
 
 /// An answer that goes on until either side ends it. It is the last one on its connection, which has no other place any more.
@@ -347,7 +337,7 @@ impl Query {
         decoded
             .collect::<Option<_>>()
             .map(Self)
-            .ok_or_else(|| problem(ProblemKind::BadRequest, "the query is not percent-encoded UTF-8".into()))
+            .ok_or_else(|| RequestProblem::NotPercentEncoded { what: "the query".into() }.into())
     }
 
     fn text(&self, key: &str) -> Option<&str> {
@@ -356,7 +346,7 @@ impl Query {
 
     fn number(&self, key: &str) -> Result<Option<u64>, Problem> {
         let parse = |text: &str| {
-            text.parse().map_err(|_| problem(ProblemKind::BadRequest, format!("{key}={text} is no number")))
+            text.parse().map_err(|_| RequestProblem::NotANumber { key: key.into(), text: text.into() }.into())
         };
         self.text(key).map(parse).transpose()
     }
@@ -365,7 +355,7 @@ impl Query {
         match self.text(key) {
             None | Some("false" | "0") => Ok(false),
             Some("true" | "1") => Ok(true),
-            Some(other) => Err(problem(ProblemKind::BadRequest, format!("{key}={other} is neither true nor false"))),
+            Some(other) => Err(RequestProblem::NotABoolean { key: key.into(), text: other.into() }.into()),
         }
     }
 }
@@ -391,25 +381,25 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let bad = |text: String| problem(ProblemKind::BadRequest, text);
     let read = tokio::time::timeout(BODY, Limited::new(body, MAX_BODY).collect()).await;
-    let read = read.map_err(|_| problem(ProblemKind::TimedOut, "the request's body did not arrive in time".into()))?;
-    let collected = read.map_err(|e| bad(format!("the request's body: {e}; at most {MAX_BODY} bytes are taken")))?;
+    let read = read.map_err(|_| RequestProblem::BodyTimedOut)?;
+    let collected = read.map_err(|e| RequestProblem::UnreadableBody { error: e.to_string(), limit: MAX_BODY })?;
     Ok(collected.to_bytes().to_vec())
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(body).map_err(|e| problem(ProblemKind::BadRequest, format!("the request's body: {e}")))
+    serde_json::from_slice(body).map_err(|e| RequestProblem::InvalidJson { error: e.to_string() }.into())
 }
 
 fn stack_name(text: &str) -> Result<StackName, Problem> {
-    StackName::new(text).map_err(|e| problem(ProblemKind::BadRequest, format!("the stack's name '{text}': {e}")))
+    StackName::new(text)
+        .map_err(|e| RequestProblem::InvalidStackName { name: text.into(), error: e.to_string() }.into())
 }
 
 /// The name of a stack that gets something to run. One that has to go may be called what DNS cannot answer for.
 pub(super) fn new_stack(text: &str) -> Result<StackName, Problem> {
     let name = stack_name(text)?;
-    let refused = |why| problem(ProblemKind::BadRequest, format!("the stack's name '{text}' {why}; choose another"));
+    let refused = |why| RequestProblem::ReservedStackName { name: text.into(), why }.into();
     unanswered_stack(text).map_or(Ok(name), |why| Err(refused(why)))
 }
 
@@ -417,17 +407,13 @@ pub(super) fn within(timeout_ms: u64) -> Duration {
     Duration::from_millis(timeout_ms).min(MAX_WAIT)
 }
 
-pub(super) fn problem(kind: ProblemKind, text: String) -> Problem {
-    Problem { kind, text }
-}
-
 fn fault(reply: &Reply) -> Problem {
     tracing::error!(?reply, "the core answered something else than what was asked");
-    problem(ProblemKind::Unavailable, "the agent has a fault; its log says more".into())
+    AgentProblem::UnexpectedReply.into()
 }
 
 pub(super) fn json<T: Serialize>(status: StatusCode, value: &T) -> Result<Answer, Problem> {
-    let text = serde_json::to_vec(value).map_err(|e| problem(ProblemKind::Unavailable, e.to_string()))?;
+    let text = serde_json::to_vec(value).map_err(|e| AgentProblem::Internal { error: e.to_string() })?;
     Ok(document(status, text.into()))
 }
 

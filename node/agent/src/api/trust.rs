@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dunlin_core::contract::{Problem, ProblemKind, Request};
+use dunlin_core::contract::{AgentProblem, NodeProblem, Problem, ProblemKind, Request};
 use dunlin_core::query::trust::AdmittedRow;
 use dunlin_core::text::token_text;
 use dunlin_gossip::model::{Asker, TokenId};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Context;
 use super::call::{MeantNode, Rotated};
-use super::routes::{Answer, json, keep, problem, within};
+use super::routes::{Answer, json, keep, within};
 use super::types::{Admitted, Aftermath, RemoveNodeBody, RemovedNode, Rotation, WrittenBody};
 
 /// For so long a write that came too fast is tried again, since half of the work is done by then: after the largest
@@ -27,10 +27,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Does it whether or not anybody waits for the answer.
 async fn to_its_end(work: impl Future<Output = Result<Answer, Problem>> + Send + 'static) -> Result<Answer, Problem> {
-    tokio::spawn(work).await.unwrap_or_else(|ended| {
-        let text = format!("this ended half-way: {ended}; ask for it again");
-        Err(problem(ProblemKind::Unavailable, text))
-    })
+    tokio::spawn(work).await.unwrap_or_else(|ended| Err(AgentProblem::Interrupted { error: ended.to_string() }.into()))
 }
 
 /// Removes a node.
@@ -44,12 +41,10 @@ async fn remove(context: &Context, by: &Asker, body: RemoveNodeBody) -> Result<A
     let meant = context.door.node_to_remove(node).await?;
     let (id, name) = (meant.known.node, meant.known.name.clone());
     if id == context.me {
-        let text = format!("{name} is the node that you ask, and it cannot remove itself; ask another node");
-        return Err(problem(ProblemKind::BadRequest, text));
+        return Err(NodeProblem::IsTheAskedNode { name }.into());
     }
     if meant.known.removed && !compromised {
-        let text = format!("{name} ({id}) was removed already; with --compromised, what follows from it is done again");
-        return Err(problem(ProblemKind::BadRequest, text));
+        return Err(NodeProblem::AlreadyRemoved { name, node: id }.into());
     }
     let request = Request::RemoveNode { node: id, ack, timeout: within(timeout_ms) };
     let mut written = keep(context, by, request).await?;
@@ -101,8 +96,8 @@ async fn revoke(
         match keep(context, by, Request::RemoveTokens(tokens.clone())).await {
             Ok(written) => return Ok((tokens.into_iter().map(token_text).collect(), Some(written))),
             // There was none, or somebody else was faster.
-            Err(problem) if problem.kind == ProblemKind::NotFound => return Ok((Vec::new(), None)),
-            Err(problem) if problem.kind == ProblemKind::TooMany && Instant::now() < end => sleep(AGAIN).await,
+            Err(problem) if problem.kind() == ProblemKind::NotFound => return Ok((Vec::new(), None)),
+            Err(problem) if problem.kind() == ProblemKind::TooMany && Instant::now() < end => sleep(AGAIN).await,
             Err(problem) => return Err(problem),
         }
     }

@@ -415,6 +415,8 @@ pub struct ErrorBody {
     pub error: String,
     /// One of `bad-request`, `not-found`, `method-not-allowed`, `denied`, `too-many`, `unavailable`, `timed-out`.
     pub kind: String,
+    /// The stable code of the problem, such as `no-such-service`. Older agents send none.
+    pub reason: Option<String>,
     /// What to do about it; empty if the error says it all.
     #[serde(default)]
     pub remedy: String,
@@ -426,6 +428,7 @@ pub const fn status_of(kind: ProblemKind) -> u16 {
     match kind {
         ProblemKind::BadRequest => 400,
         ProblemKind::NotFound => 404,
+        ProblemKind::MethodNotAllowed => 405,
         ProblemKind::Denied => 403,
         ProblemKind::TooMany => 429,
         ProblemKind::Unavailable => 503,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dunlin_core::contract::{Ack, Problem, ProblemKind, Request};
+use dunlin_core::contract::{Ack, Problem, Request, RequestProblem, VolumeProblem};
 use dunlin_core::storage::{Inquiry, Occasion, check_home, normalize};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Asker, VolumeName};
@@ -26,9 +26,8 @@ pub(super) async fn remove(context: &Arc<Context>, by: &Asker, name: &str, forge
         if !volume.is_folder()
             && let Err(problem) = relay::remove_volume(context.me, &context.net, &context.drivers, home, &volume).await
         {
-            let Problem { kind, text } = by_name(context, home, problem).await;
-            let remedy = "try again, or let --forget leave its data there";
-            return Err(Problem { kind, text: format!("volume {volume} is not removed: {text}; {remedy}") });
+            let error = by_name(context, home, problem).await.to_string();
+            return Err(VolumeProblem::NotRemoved { volume, error }.into());
         }
     }
     written(context, by, house(volume, None)).await
@@ -44,8 +43,7 @@ pub(super) async fn moved(
     now: bool,
 ) -> Result<Answer, Problem> {
     let Some(to) = to else {
-        let text = "say which node has its data by now: ?node=NAME".to_owned();
-        return Err(Problem { kind: ProblemKind::BadRequest, text });
+        return Err(RequestProblem::MissingNode.into());
     };
     let (volume, node) = (volume_name(name)?, context.door.node(to.to_owned()).await?.known);
     // Asked before the write: the service starts at once, and writes too.
@@ -60,7 +58,7 @@ pub(super) async fn moved(
 
 /// The volume that a route names. The slashes of a folder's path are percent-encoded there.
 fn volume_name(text: &str) -> Result<VolumeName, Problem> {
-    let unreadable = || Problem { kind: ProblemKind::BadRequest, text: format!("{text} is not percent-encoded UTF-8") };
+    let unreadable = || RequestProblem::NotPercentEncoded { what: text.into() };
     let name = VolumeName(decode(text).ok_or_else(unreadable)?);
     Ok(if name.is_folder() { VolumeName(normalize(&name.0)) } else { name })
 }

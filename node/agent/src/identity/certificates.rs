@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dunlin_core::Node;
-use dunlin_core::contract::{Input, Problem, ProblemKind, TrustEvent};
+use dunlin_core::contract::{AgentProblem, Input, Problem, TrustEvent};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{CertificateInfo, NodeHeader};
@@ -246,7 +246,7 @@ impl Agent {
     /// Makes a new authority, because an operator asks for it.
     pub(crate) fn rotate_for_operator(&mut self) -> Result<Rotated, Problem> {
         let from = fingerprint(&self.net.credentials());
-        let unavailable = |why: CustodyError| Problem { kind: ProblemKind::Unavailable, text: why.to_string() };
+        let unavailable = |why: CustodyError| AgentProblem::Internal { error: why.to_string() };
         let rotated = self.custody.rotate().map_err(unavailable)?;
         self.credentials_changed(TrustEvent::AuthorityCreated);
         self.look_after_certificates();

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use dunlin_core::contract::{Problem, ProblemKind, Reply, Request};
+use dunlin_core::contract::{Problem, Reply, Request, TokenProblem};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{NodeName, RosterEntry};
 use dunlin_gossip::time::Wall;
@@ -43,11 +43,11 @@ impl Newcomer {
                 None
             }
             (Self::Checking(attempt), Reply::Problem(problem)) => {
-                attempt.refuse(about_token(problem));
+                attempt.refuse(about_token(&problem));
                 None
             }
             (Self::Admitting { attempt, .. }, Reply::Problem(problem)) => {
-                attempt.refuse(JoinRefusal::Other(problem.text));
+                attempt.refuse(JoinRefusal::Other(problem.to_string()));
                 None
             }
             (Self::Checking(attempt) | Self::Admitting { attempt, .. }, other) => {
@@ -85,12 +85,10 @@ fn certify(attempt: JoinAttempt, by: &Certifier<'_>, wall: Wall) -> Option<(Newc
     }
 }
 
-fn about_token(problem: Problem) -> JoinRefusal {
-    match problem.kind {
-        ProblemKind::Denied if problem.text.contains("expired") => JoinRefusal::Expired,
-        ProblemKind::Denied | ProblemKind::NotFound => JoinRefusal::WrongToken,
-        ProblemKind::BadRequest | ProblemKind::TooMany | ProblemKind::Unavailable | ProblemKind::TimedOut => {
-            JoinRefusal::Other(problem.text)
-        }
+fn about_token(problem: &Problem) -> JoinRefusal {
+    match problem {
+        Problem::Token(TokenProblem::Expired) => JoinRefusal::Expired,
+        Problem::Token(TokenProblem::Unknown | TokenProblem::WrongSecret) => JoinRefusal::WrongToken,
+        other => JoinRefusal::Other(other.to_string()),
     }
 }

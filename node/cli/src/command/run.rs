@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dunlin_agent::api::types::{AddBody, DropBody, WrittenBody};
-use dunlin_core::contract::UNNAMED_RUN;
+use dunlin_core::contract::{UNNAMED_RUN, WaitReason};
 use dunlin_gossip::model::Service;
 use serde_json::{Map, Value, json};
 
@@ -296,9 +296,9 @@ impl<'a> Following<'a> {
     }
 }
 
-/// True if no node takes it, with the reason in its row. One that some node could take is only about to be claimed.
+/// True if the agent reports that no node takes the replica. An older agent sends no code, and then the job stays.
 fn is_refused(row: &AllocationRow) -> bool {
-    row.phase == "waiting" && !["", "about to be claimed"].contains(&row.detail.as_str())
+    row.reason.as_deref().is_some_and(WaitReason::is_blocking)
 }
 
 #[cfg(test)]
@@ -439,12 +439,18 @@ mod tests {
     }
 
     #[test]
-    fn what_some_node_could_take_is_not_given_up() {
-        let row = |phase: &str, detail: &str| AllocationRow::from_json(&json!({"phase": phase, "detail": detail}));
-        assert!(is_refused(&row("waiting", "did not start: no such program (2 nodes)")));
-        for (phase, detail) in [("waiting", "about to be claimed"), ("waiting", ""), ("starting", ""), ("lost", "x")] {
-            assert!(!is_refused(&row(phase, detail)), "{phase} {detail}");
-        }
+    fn job_is_given_up_only_for_a_known_blocking_reason() {
+        let row =
+            |reason: &str| AllocationRow::from_json(&json!({"phase": "waiting", "reason": reason, "detail": "any"}));
+        assert!(is_refused(&row("no-node-fits")));
+        assert!(!is_refused(&row("claimable")));
+        assert!(!is_refused(&row("from-a-newer-agent")));
+    }
+
+    #[test]
+    fn job_is_kept_if_the_agent_sends_no_reason() {
+        let row = json!({"phase": "waiting", "detail": "2 nodes: did not start: no such program"});
+        assert!(!is_refused(&AllocationRow::from_json(&row)));
     }
 
     #[test]

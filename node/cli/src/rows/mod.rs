@@ -75,6 +75,7 @@ read::rows! {
         since_ms: u64,
         ended_ms: Option<u64>,
         exit_code: Option<i64>,
+        reason: Option<String>,
         detail: String,
     }
 

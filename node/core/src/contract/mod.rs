@@ -7,7 +7,9 @@ mod driver;
 mod event;
 mod input;
 mod output;
+mod problem;
 mod request;
+mod wait;
 
 pub use driver::{
     AddressReport, Adopted, DriverCommand, DriverEvent, EXEC_START_PATIENCE, Exit, FETCH_PATIENCE, FetchOutcome,
@@ -20,7 +22,11 @@ pub use event::{
 };
 pub use input::{Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
-pub use request::{
-    Ack, Admission, DeployOptions, OrderEdit, Problem, ProblemKind, Reply, Request, RequestId, RolloutOrder,
-    UNNAMED_RUN, Written,
+pub use problem::{
+    AgentProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind, RequestProblem,
+    ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
 };
+pub use request::{
+    Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,
+};
+pub use wait::WaitReason;

@@ -4,7 +4,6 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
@@ -16,6 +15,8 @@ use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+
+use super::Problem;
 
 /// `dunlin run` calls this, and eight hexadecimal digits, what nobody gave a name. Of what has ended under such names a stack
 /// keeps the last hundred.
@@ -310,38 +311,3 @@ pub struct Admission {
     /// Bytes of every roster and removal record, its own included.
     pub records: Vec<Vec<u8>>,
 }
-
-/// Why a request was refused, and what to do about it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Problem {
-    /// What kind, which decides exit and status codes.
-    pub kind: ProblemKind,
-    /// What was wrong and what to do, in one line each.
-    pub text: String,
-}
-
-/// Kinds of refusals.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ProblemKind {
-    /// The request itself is wrong.
-    BadRequest,
-    /// What it names does not exist.
-    NotFound,
-    /// Not allowed (a bad or expired token).
-    Denied,
-    /// As much as may be was done already (a token's uses, a node's writes).
-    TooMany,
-    /// The node cannot do it now (its disk failed, its clock is off).
-    Unavailable,
-    /// The time given passed.
-    TimedOut,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl core::error::Error for Problem {}

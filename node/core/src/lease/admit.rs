@@ -8,26 +8,22 @@ use alloc::vec::Vec;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Mode, Prefer, Service, ServiceKey, ServiceName, StackName, VoterList};
 
+use crate::contract::{Problem, StackProblem};
 use crate::engine::Node;
 
-/// What is wrong with services of which one at most may run, one line each.
-pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), String> {
-    let mut faults: Vec<String> = Vec::new();
+/// Checks the services that have `partition: majority`.
+pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
+    let mut faults = Vec::new();
     for (name, service) in services.iter().filter(|(_, service)| service.spec.prefer == Prefer::Majority) {
         let key = ServiceKey { stack: stack.clone(), service: name.clone() };
         if service.mode.job().is_some() {
-            faults.push(format!(
-                "{key}: what runs to completion is done at least once, and where nodes cannot hear each other twice, so \
-                 partition: majority cannot be kept; remove it, and let the work tell its runs apart by DUNLIN_EPOCH"
-            ));
+            faults.push(StackProblem::JobWithMajority { key: key.clone() });
         }
         if service.mode == Mode::Global {
-            faults.push(format!(
-                "{key}: a global service runs on each node by name, where no majority decides; remove partition: majority"
-            ));
+            faults.push(StackProblem::GlobalWithMajority { key });
         }
     }
-    if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
+    Problem::check(faults)
 }
 
 impl Node {

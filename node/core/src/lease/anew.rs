@@ -7,7 +7,6 @@
 //! promised, accepted or chose is about lists under which nobody asks any more who has heard of the new one. What they
 //! granted is over before the new voters grant anything.
 
-use alloc::format;
 use alloc::string::String;
 
 use dunlin_gossip::contract::MemberState;
@@ -17,9 +16,9 @@ use dunlin_gossip::model::VoterList;
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{ProblemKind, Reply};
+use crate::contract::{AgentProblem, NodeProblem, Reply};
 use crate::engine::Node;
-use crate::requests::{Batch, listed, problem};
+use crate::requests::{Batch, listed};
 use crate::text::node_name;
 
 impl Node {
@@ -38,33 +37,18 @@ impl Node {
     /// The list with which voters begin anew: this node alone, as in a new cluster. Others follow by themselves.
     pub(crate) fn new_voters(&self, lost_are_off: bool, wall: Wall) -> Result<Batch, Reply> {
         if !self.has_come_up() {
-            let text = "this node does not know yet what there is; ask again in some seconds";
-            return Err(problem(ProblemKind::Unavailable, text));
+            return Err(AgentProblem::Starting.into());
         }
         let list = self.voters();
         if let Some(first) = self.gossip.roster().founder().filter(|_| list.version == 0) {
-            let text = format!(
-                "{} has not named any voters yet, as the first node does by itself; start it, or if it is lost for \
-                 good remove it before: dunlin node rm",
-                node_name(&self.view, first)
-            );
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(NodeProblem::FounderNotLost { founder: node_name(&self.view, first) }.into());
         }
         let (left, of) = (self.count_left(&list.voters, None), list.voters.len());
         if left >= VoterList::majority(of) {
-            let text = format!(
-                "{left} of {of} voters belong to the cluster, and name others by themselves once most of them are \
-                 there; start those that are down, or if they are lost for good remove them before: dunlin node rm"
-            );
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(NodeProblem::MajorityNotLost { left, of }.into());
         }
         if !lost_are_off {
-            let text = format!(
-                "if any of these still runs where this node does not hear it, what has partition: majority can run \
-                 twice, there and here: {}; make sure that they are off, and then say so with --lost-are-off",
-                self.unheard()
-            );
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(NodeProblem::LostMayRun { nodes: self.unheard() }.into());
         }
         let clock = self.gossip.state().clock().max(Hlc::from_wall(wall));
         let next = VoterList::anew(self.me, clock.wall().0.max(list.version.saturating_add(1)));

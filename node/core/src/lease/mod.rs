@@ -19,8 +19,6 @@ mod voters;
 mod word;
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::PersistSeq;
@@ -37,7 +35,7 @@ use voter::Voter;
 use word::{Key, Why, Word};
 
 use crate::allocation::earliest;
-use crate::contract::Outputs;
+use crate::contract::{Outputs, WaitReason};
 use crate::engine::Node;
 
 /// Rounds of words that this node says to itself in one call; it is voter and owner at once.
@@ -190,16 +188,14 @@ impl Node {
     }
 
     /// Why nobody can get a lease now, if too few voters are there.
-    pub(crate) fn lacks_majority(&self) -> Option<String> {
+    pub(crate) fn lacks_majority(&self) -> Option<WaitReason> {
         let voters = &self.voters().voters;
-        let (there, of) = (self.count_there(voters), voters.len());
+        let (present, of) = (self.count_there(voters), voters.len());
         match of {
-            0 => Some("no voters are named yet".to_string()),
+            0 => Some(WaitReason::NoVoters),
             _ if self.has_majority() => None,
-            _ if self.are_voters_lost() => Some(format!(
-                "most of the voters were removed ({there} of {of} are there): `dunlin node new-voters` names others"
-            )),
-            _ => Some(format!("no majority of the voters is there: {there} of {of}")),
+            _ if self.are_voters_lost() => Some(WaitReason::VotersRemoved { present, of }),
+            _ => Some(WaitReason::NoMajority { present, of }),
         }
     }
 

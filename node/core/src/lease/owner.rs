@@ -15,7 +15,7 @@ use super::terms::{ANEW, LEASE, PATIENCE, START_LEAST, STOP_AHEAD, TOGETHER};
 use super::word::{Key, Why, Word};
 use crate::allocation::Own;
 use crate::claims::rules;
-use crate::contract::{ClaimEvent, DriverCommand, Output, Outputs};
+use crate::contract::{ClaimEvent, DriverCommand, Output, Outputs, WaitReason};
 use crate::engine::Node;
 use crate::text::node_name;
 use crate::view::View;
@@ -253,10 +253,10 @@ impl Node {
     }
 
     /// Why a replica that waits has no lease, as far as this node was told.
-    pub(crate) fn lease_trouble(&self, replica: &ReplicaKey) -> Option<String> {
+    pub(crate) fn lease_trouble(&self, replica: &ReplicaKey) -> Option<WaitReason> {
         let lease = self.majority.leases.get(replica)?;
         let refused = lease.refused?;
-        Some(format!("waits for a majority of the voters{}", why(&self.view, Some(refused))))
+        Some(WaitReason::LeaseRefused { detail: why(&self.view, Some(refused)) })
     }
 }
 

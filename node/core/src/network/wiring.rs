@@ -1,8 +1,7 @@
 //! Connects the [`Network`] to its node: gives it what it reads, and carries out its effects. Nothing is decided here.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
@@ -16,9 +15,9 @@ use ipnet::Ipv4Net;
 
 use super::{Container, Context, Effect, Namespace, Network, Placement, map, registers};
 use crate::allocation::Own;
-use crate::contract::{Adopted, DriverCommand, Output, Outputs, ProblemKind, Reply};
+use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, Reply};
 use crate::engine::Node;
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::view::network::subnet_claims;
 
 /// A new subnet is used after this time at the latest.
@@ -243,10 +242,9 @@ impl Node {
 
     /// The batch that moves the network to another range.
     pub(crate) fn pool_change(&self, range: Ipv4Net, wall: Wall) -> Result<Batch, Reply> {
-        let pools = Pools::within(range).map_err(|error| problem(ProblemKind::BadRequest, &error.to_string()))?;
+        let pools = Pools::within(range).map_err(|error| NetworkProblem::InvalidPool { error })?;
         if let Some(route) = pools.overlapping_route(self.network.routes()) {
-            let text = format!("{range} overlaps this host's route to {route}; choose another range");
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(NetworkProblem::PoolOverlapsRoute { range, route }.into());
         }
         Ok(Vec::from([(RecordId::network_pools(), Some(codec::encode(&pools.to_choice(wall, true))))]))
     }

@@ -13,10 +13,10 @@ use dunlin_gossip::model::{Removal, RemovalKind, RosterEntry};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{Output, Outputs, ProblemKind, Reply, RequestId, TrustEvent};
+use crate::contract::{AgentProblem, NodeProblem, Output, Outputs, Reply, RequestId, TrustEvent};
 use crate::engine::Node;
+use crate::requests::Keep;
 use crate::requests::ack::{Acks, WriteWait};
-use crate::requests::{Keep, problem};
 use crate::view::Known;
 
 /// How long a leaving node waits for its workloads to end once all were told to.
@@ -51,7 +51,7 @@ impl Node {
     /// Somebody asks this node to go.
     pub(crate) fn leave(&mut self, id: RequestId, now: Instant) -> Result<(), Reply> {
         if self.leaving.is_some() {
-            return Err(problem(ProblemKind::BadRequest, "this node is leaving already"));
+            return Err(NodeProblem::AlreadyLeaving.into());
         }
         self.leaving = Some(Leaving { why: Why::Asked(id), deadline: now + self.longest_linger() + LEAVE });
         self.mark_all_own();
@@ -68,16 +68,14 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         if node == self.me {
-            let text = "a node does not remove itself: its peers could not tell whether it had; ask another node";
-            return Err(problem(ProblemKind::BadRequest, text));
+            return Err(NodeProblem::RemovesItself.into());
         }
         if self.leaving.is_some() {
-            return Err(problem(ProblemKind::Unavailable, "this node is leaving the cluster; ask another node"));
+            return Err(AgentProblem::Leaving.into());
         }
         let facts = [RecordId::roster(node), RecordId::removal(node)];
         if facts.iter().all(|id| self.gossip.state().siblings(id).is_empty()) {
-            let text = alloc::format!("node {node} was never admitted; `dunlin nodes` lists who was");
-            return Err(problem(ProblemKind::NotFound, &text));
+            return Err(NodeProblem::NeverAdmitted { node }.into());
         }
         let token = self.token_of(node);
         let removal = Removal { node, kind: RemovalKind::Revoked, by: self.me, at: wall, token };

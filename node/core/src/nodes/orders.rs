@@ -18,9 +18,9 @@ use dunlin_gossip::model::{Drain, NodeOrders, ReplicaKey, RosterEntry, Slot, Tai
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Grasp, Kind, RecordId, codec};
 
-use crate::contract::{DesiredEvent, OrderEdit, Outputs, ProblemKind, Reply};
+use crate::contract::{DesiredEvent, NodeProblem, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::view::merged_orders;
 
 /// Labels and taints that operators can give one node, each.
@@ -49,7 +49,7 @@ impl Node {
             }
             OrderEdit::Undrain => orders.drain = None,
             OrderEdit::Label { set, remove } => {
-                label(&mut orders, set, remove).map_err(|text| problem(ProblemKind::BadRequest, &text))?;
+                label(&mut orders, set, remove)?;
                 let stated = self.view.nodes().get(&node).and_then(|known| known.stated());
                 let own = |label: &&String| stated.is_some_and(|header| header.labels.contains_key(*label));
                 let shown = remove.iter().filter(own);
@@ -58,7 +58,7 @@ impl Node {
                 }));
             }
             OrderEdit::Taint { set, remove } => {
-                taint(&mut orders, set, remove).map_err(|text| problem(ProblemKind::BadRequest, &text))?;
+                taint(&mut orders, set, remove)?;
             }
         }
         // No order that is known here may still be one that is not: only what is known whole may be taken away as empty.
@@ -70,10 +70,7 @@ impl Node {
     /// The admission of a node that belongs.
     pub(crate) fn belonging(&self, node: NodeId) -> Result<RosterEntry, Reply> {
         let admission = self.admission_of(node).filter(|_| !self.gossip.roster().is_removed(node));
-        admission.ok_or_else(|| {
-            let text = format!("node {node} does not belong to the cluster; `dunlin nodes` lists who does");
-            problem(ProblemKind::NotFound, &text)
-        })
+        admission.ok_or_else(|| NodeProblem::NotAMember { node }.into())
     }
 
     /// A drain of the last node that takes work is no mistake, but nothing will move.
@@ -136,38 +133,34 @@ fn fits(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'/'))
 }
 
-fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), String> {
+fn label(orders: &mut NodeOrders, set: &BTreeMap<String, String>, remove: &[String]) -> Result<(), NodeProblem> {
     // Those of both sides of a cut may be more. They can be taken back one by one.
     let most = MAX_EACH.max(orders.labels.len());
     for (label, value) in set {
         if !fits(label) || value.len() > MAX_TEXT || value.chars().any(char::is_control) {
-            return Err(format!(
-                "{label}={value} is no label; write letters, digits, '-', '_', '.' or '/', then '=' and a value"
-            ));
+            return Err(NodeProblem::InvalidLabel { label: label.clone(), value: value.clone() });
         }
         if let Some(remedy) = dunlin_names::unreadable_label(label, value) {
-            return Err(format!("{value:?} is no {label}; {remedy}"));
+            return Err(NodeProblem::InvalidLabelValue { label: label.clone(), value: value.clone(), remedy });
         }
         orders.labels.insert(label.clone(), value.clone());
     }
     for label in remove {
         if orders.labels.remove(label).is_none() {
-            return Err(format!("no operator gave this node the label {label}; `dunlin nodes --json` shows labels"));
+            return Err(NodeProblem::NoSuchLabel { label: label.clone() });
         }
     }
     if orders.labels.len() > most {
-        return Err(format!("{} labels; a node can be given {MAX_EACH}", orders.labels.len()));
+        return Err(NodeProblem::TooManyLabels { count: orders.labels.len(), limit: MAX_EACH });
     }
     Ok(())
 }
 
-fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<TaintEffect>)]) -> Result<(), String> {
+fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<TaintEffect>)]) -> Result<(), NodeProblem> {
     let most = MAX_EACH.max(orders.taints.len());
     for taint in set {
         if !fits(&taint.key) || !(taint.value.is_empty() || fits(&taint.value)) {
-            return Err(format!(
-                "{taint} is no taint; write KEY or KEY=VALUE of letters, digits, '-', '_', '.' or '/'"
-            ));
+            return Err(NodeProblem::InvalidTaint { text: taint.to_string() });
         }
         orders.taints.retain(|known| (&known.key, known.effect) != (&taint.key, taint.effect));
         orders.taints.push(taint.clone());
@@ -176,12 +169,12 @@ fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<Taint
         let before = orders.taints.len();
         orders.taints.retain(|taint| taint.key != *key || effect.is_some_and(|effect| effect != taint.effect));
         if orders.taints.len() == before {
-            return Err(format!("this node has no taint {key}; `dunlin nodes --json` shows taints"));
+            return Err(NodeProblem::NoSuchTaint { key: key.clone() });
         }
     }
     orders.taints.sort();
     if orders.taints.len() > most {
-        return Err(format!("{} taints; a node can have {MAX_EACH}", orders.taints.len()));
+        return Err(NodeProblem::TooManyTaints { count: orders.taints.len(), limit: MAX_EACH });
     }
     Ok(())
 }

@@ -7,7 +7,6 @@
 //! An expired token is kept for a day, in which whoever shows it is told that it expired rather than that it is unknown. The
 //! issuer removes it; where it is not there, the lowest member that is. Two that do it at once do no harm.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::{MemberState, PersistSeq};
@@ -16,9 +15,9 @@ use dunlin_gossip::model::{Asker, Removal, RosterEntry, Token, TokenId};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
-use crate::contract::{ProblemKind, Reply, TrustEvent};
+use crate::contract::{Reply, TokenProblem, TrustEvent};
 use crate::engine::Node;
-use crate::requests::{Batch, listed, problem};
+use crate::requests::{Batch, listed};
 use crate::text::token_text;
 
 /// For so long an expired token is kept.
@@ -55,11 +54,8 @@ impl Tokens {
 /// A token that this version can keep the promise of.
 pub(crate) fn sound(token: &Token) -> Result<(), Reply> {
     match token.uses {
-        Some(0) => Err(problem(ProblemKind::BadRequest, "a token for no use lets nobody in; give at least 1")),
-        Some(_) if token.created.plus(MAX_LIMITED) < token.expires => {
-            let text = "a token with a limit of uses is good for 720 hours at most; give fewer hours, or no limit";
-            Err(problem(ProblemKind::BadRequest, text))
-        }
+        Some(0) => Err(TokenProblem::NoUses.into()),
+        Some(_) if token.created.plus(MAX_LIMITED) < token.expires => Err(TokenProblem::LimitedForTooLong.into()),
         Some(_) | None => Ok(()),
     }
 }
@@ -85,18 +81,15 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         let Some(token) = self.view.tokens().get(&id) else {
-            return Err(problem(
-                ProblemKind::Denied,
-                "the token is unknown here or was removed; make one with `dunlin token create`",
-            ));
+            return Err(TokenProblem::Unknown.into());
         };
         // Every byte is compared, so that the time taken tells nothing.
         let differing = token.secret_hash.iter().zip(secret_hash).fold(0, |sum, (a, b)| sum | (a ^ b));
         if differing != 0 {
-            return Err(problem(ProblemKind::Denied, "the token's secret is wrong; copy the whole token"));
+            return Err(TokenProblem::WrongSecret.into());
         }
         if token.expires <= wall {
-            return Err(problem(ProblemKind::Denied, "the token has expired; make one with `dunlin token create`"));
+            return Err(TokenProblem::Expired.into());
         }
         self.has_uses_left(token, Some(node))
     }
@@ -108,7 +101,7 @@ impl Node {
         let batch: Batch = held.map(|token| (RecordId::token(token), None)).collect();
         if batch.is_empty() {
             let names = tokens.iter().copied().map(token_text).collect();
-            return Err(problem(ProblemKind::NotFound, &alloc::format!("there is no token {}", listed(names))));
+            return Err(TokenProblem::NoSuchToken { names: listed(names) }.into());
         }
         Ok(batch)
     }
@@ -120,12 +113,8 @@ impl Node {
         if used < usize::try_from(limit).unwrap_or(usize::MAX) {
             return Ok(());
         }
-        let times = if limit == 1 { "once" } else { "times" };
-        let often = if limit == 1 { String::new() } else { alloc::format!("{limit} ") };
-        let text = alloc::format!(
-            "the token may be used {often}{times}, and was; make one with `dunlin token create` on any member"
-        );
-        Err(problem(ProblemKind::TooMany, &text))
+
+        Err(TokenProblem::UsedUp { limit }.into())
     }
 
     /// Whom a token has admitted, as far as is known here, removed nodes included, in order.

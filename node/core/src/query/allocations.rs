@@ -13,6 +13,7 @@ use super::miss::{self, all_reasons};
 use super::waves::{about_to_be, stays};
 use super::{AllocationRow, ask, ports, unclaimed};
 use crate::allocation::learn::learns;
+use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::text::{node_name, replica_text};
 use crate::view::InForce;
@@ -53,7 +54,7 @@ fn allocation_rows<'a>(
     }
     ask::keep_old(view, &mut open, |_| true);
     let waiting = open.iter().zip(all_reasons(node, &open));
-    rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, &why))));
+    rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, why))));
     rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));
     rows.into_iter().map(|(_, row)| row).collect()
 }
@@ -94,6 +95,7 @@ fn allocation_row(node: &Node, at: NodeId, id: AllocId, alloc: &Allocation, leav
         since_ms: record.as_ref().map_or(0, |r| r.since.0),
         ended_ms: end.map(|end| end.at.0),
         exit_code: end.and_then(|end| end.code),
+        reason: None,
         detail: record
             .map(|r| r.detail)
             .filter(|detail| !detail.is_empty())
@@ -133,11 +135,13 @@ fn finished_row(node: &Node, end: &Finish) -> AllocationRow {
         since_ms: end.began.0,
         ended_ms: Some(end.at.0),
         exit_code: end.code,
+        reason: None,
         detail: end.detail.clone(),
     }
 }
 
-fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[String]) -> AllocationRow {
+fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, obstacle: Option<WaitReason>) -> AllocationRow {
+    let reason = obstacle.or_else(|| node.lease_trouble(replica)).unwrap_or_else(|| about_to_be(node, replica));
     AllocationRow {
         id: String::new(),
         replica: replica_text(node.view(), replica),
@@ -158,10 +162,7 @@ fn waiting_row(node: &Node, replica: &ReplicaKey, force: &InForce, reasons: &[St
         since_ms: 0,
         ended_ms: None,
         exit_code: None,
-        detail: match node.lease_trouble(replica) {
-            _ if !reasons.is_empty() => reasons.join("; "),
-            Some(trouble) => trouble,
-            None => about_to_be(node, replica),
-        },
+        reason: Some(reason.code()),
+        detail: reason.to_string(),
     }
 }

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, Revis
 
 use super::volumes::whereabouts;
 use super::{ask, rollouts, unclaimed};
+use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::nodes::drain;
 use crate::placement::preempt::MAX_AT_ONCE;
@@ -37,16 +38,16 @@ pub(super) fn waits(node: &Node) -> BTreeMap<ServiceKey, Wait> {
         if let Some(first) = unclaimed(node, key, force).into_iter().next() {
             open.insert(first, force.clone());
         } else if let Some(why) = dependency::waits(node.view(), key) {
-            later.insert(key.clone(), Wait { is_unclaimed: false, why: Vec::from([why]) });
+            later.insert(key.clone(), Wait { is_unclaimed: false, why: why.into_lines() });
         } else if let Some(first) = rollouts::seeking(node, key, force) {
             beside.insert(first, force.clone());
         }
     }
     ask::keep_old(node.view(), &mut open, |_| true);
     let unclaimed = open.keys().zip(all_reasons(node, &open));
-    let unclaimed = unclaimed.map(|(first, why)| (first.service.clone(), Wait { is_unclaimed: true, why }));
+    let unclaimed = unclaimed.map(|(first, why)| (first.service.clone(), Wait { is_unclaimed: true, why: lines(why) }));
     let beside = beside.iter().zip(all_reasons(node, &beside)).map(|((first, force), why)| {
-        let why = rollouts::without_room(node, first, force, &why).into_iter().collect();
+        let why = rollouts::without_room(node, first, force, &lines(why)).into_iter().collect();
         (first.service.clone(), Wait { is_unclaimed: false, why })
     });
     unclaimed.chain(beside).chain(later).collect()
@@ -72,9 +73,9 @@ pub(super) fn leaving(node: &Node) -> BTreeMap<(NodeId, AllocId), String> {
             }
         }
     }
-    let whys: BTreeMap<&ReplicaKey, Vec<String>> = seeking.keys().zip(all_reasons(node, &seeking)).collect();
+    let whys: BTreeMap<&ReplicaKey, Option<WaitReason>> = seeking.keys().zip(all_reasons(node, &seeking)).collect();
     for (claim, replica) in claims {
-        let why = whys.get(replica).filter(|why| !why.is_empty()).map(|why| why.join("; "));
+        let why = whys.get(replica).and_then(Option::as_ref).map(ToString::to_string);
         let why = why.unwrap_or_else(|| "about to be claimed elsewhere".to_string());
         told.insert(claim, format!("has to go: {why}"));
     }
@@ -100,11 +101,15 @@ fn held_up(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> 
 /// Why nodes do not take a replica, and how many for each reason; empty if some node could.
 pub(super) fn reasons(node: &Node, replica: &ReplicaKey, force: &InForce) -> Vec<String> {
     let open = BTreeMap::from([(replica.clone(), force.clone())]);
-    all_reasons(node, &open).pop().unwrap_or_default()
+    lines(all_reasons(node, &open).pop().flatten())
 }
 
-/// The same of each of these, in their order.
-pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> Vec<Vec<String>> {
+fn lines(reason: Option<WaitReason>) -> Vec<String> {
+    reason.map(WaitReason::into_lines).unwrap_or_default()
+}
+
+/// Why no node takes each of these replicas, in their order. None where some node could.
+pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> Vec<Option<WaitReason>> {
     if open.is_empty() {
         return Vec::new();
     }
@@ -119,7 +124,10 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
         let silence = || if needs_majority { node.lacks_majority() } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
         let look = || against((&mut ground, view, &candidates), waiting, force.revision);
-        all.push(other.map_or_else(|| told.of(waiting.replica, force.revision, look), |why| Vec::from([why])));
+        all.push(other.or_else(|| {
+            let misfits = told.of(waiting.replica, force.revision, look);
+            (!misfits.is_empty()).then_some(WaitReason::NoNodeFits { misfits })
+        }));
     }
     all
 }

@@ -229,7 +229,7 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
         waves: node.view().waves().map(|(stack, _)| wave_text(node, stack)).collect(),
         voters: node.voters().voters.iter().map(|id| node_name(node.view(), *id)).collect(),
         voters_version: node.voters().version,
-        voters_trouble: node.lacks_majority(),
+        voters_trouble: node.lacks_majority().map(|why| why.to_string()),
         leases: node.lease_texts(now),
         counts: node.counts(),
     }

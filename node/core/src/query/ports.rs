@@ -66,11 +66,22 @@ pub(super) fn warnings(
     let public = public_addresses(view);
     let shared = keyed().filter_map(|(key, spec)| shared_port(view, (&key, spec), &rivals, changes));
     let opened = keyed().filter_map(|(key, spec)| opened_port(view, (&key, spec), &public));
-    let closed = keyed().filter(|_| !public.is_empty()).find_map(|(key, spec)| {
-        let (port, nodes) = (default_port(spec)?, planned_nodes(view, &key, changes));
+    shared.chain(opened).collect()
+}
+
+/// The hint that ports stay closed on public addresses, for the first service that it applies to.
+pub(super) fn closed_warning(
+    view: &View,
+    stack: &StackName,
+    services: &BTreeMap<ServiceName, Service>,
+    changes: &[Move],
+) -> Option<String> {
+    let public = Some(public_addresses(view)).filter(|public| !public.is_empty())?;
+    services.iter().filter(|(_, service)| service.mode.count() != Some(0)).find_map(|(name, service)| {
+        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+        let (port, nodes) = (default_port(&service.spec)?, planned_nodes(view, &key, changes));
         closed_port(port, &nodes.into_iter().filter_map(|node| Some((node.clone(), *public.get(&node)?))).collect())
-    });
-    shared.chain(opened).chain(closed).collect()
+    })
 }
 
 /// The services that publish each fixed port.

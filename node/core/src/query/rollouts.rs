@@ -148,7 +148,7 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
     let waits = first.and_then(|first| without_room(node, &first, force, &reasons(node, &first, force)));
     let waits = waits.or_else(|| (state == "updating").then(|| fallen(node, key, force)).flatten());
     let waits = waits.or_else(|| (state == "updating").then(|| holds_up(node, key, force)).flatten());
-    let others = (state == "updating").then(|| dependency::waits(view, key)).flatten();
+    let others = (state == "updating").then(|| dependency::waits(view, key)).flatten().map(|why| why.to_string());
     let detail = others.or(waits).unwrap_or_else(|| detail(key, state, &failures, halted, canary));
     // What fails later than that is an ordinary end.
     let is_way = !is_job && order.is_some_and(|order| order.from.is_some());

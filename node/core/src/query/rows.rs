@@ -158,6 +158,8 @@ pub struct AllocationRow {
     pub ended_ms: Option<u64>,
     /// And with which exit code, if there was one.
     pub exit_code: Option<i32>,
+    /// Why a waiting replica has no node, as a stable code such as `no-node-fits`. None in every other phase.
+    pub reason: Option<&'static str>,
     /// What a person should know; for a waiting replica, why no node takes it.
     pub detail: String,
 }

@@ -8,7 +8,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Allocation, Outcome, ReplicaKey, StackName};
 
 use super::rows::{WaveNodeRow, WaveRow};
-use crate::contract::outcome_text;
+use crate::contract::{WaitReason, outcome_text};
 use crate::engine::Node;
 use crate::rollout::dependency;
 use crate::text::node_name;
@@ -61,9 +61,8 @@ pub(super) fn stays(node: &Node, at: NodeId, alloc: &Allocation) -> String {
     why.map_or_else(String::new, |why| alloc::format!("the new revision {why}"))
 }
 
-/// What a replica waits for that nodes could take.
-pub(super) fn about_to_be(node: &Node, replica: &ReplicaKey) -> String {
+/// Why a replica waits although some node could take it.
+pub(super) fn about_to_be(node: &Node, replica: &ReplicaKey) -> WaitReason {
     let is_new = node.view().acted_wave(&replica.service.stack).is_some() && !node.view().was_wanted(replica);
-    let word = if is_new { "waits for the end of the stack's first wave" } else { "about to be claimed" };
-    word.to_string()
+    if is_new { WaitReason::FirstWave } else { WaitReason::Claimable }
 }

@@ -15,15 +15,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant};
 
-use crate::contract::{Ack, Admission, Problem, ProblemKind, Reply, RequestId, Written};
+use crate::contract::{Ack, Admission, AgentProblem, Reply, RequestId, Written};
 
 /// Requests that may wait at once.
 const MAX_PENDING: usize = 1_024;
 /// No request waits longer, whatever it asks for.
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
-/// What follows the last semicolon is the remedy.
-const UNCONFIRMED: &str =
-    "the disk did not confirm the write in time, but may do so yet; look what is in force before you ask for it again";
 
 /// What a request waits for.
 #[derive(Clone, Debug)]
@@ -190,15 +187,15 @@ impl Acks {
                         written.warnings.extend(lacking);
                         Some(Reply::Written(written))
                     }
-                    (false, _) if late => Some(timed_out(UNCONFIRMED)),
+                    (false, _) if late => Some(AgentProblem::WriteUnconfirmed.into()),
                     (true | false, _) => None,
                 },
                 Wait::Admit { seq } if durable.is_some_and(|d| *seq <= d) => {
                     Some(Reply::Admitted(Admission { records: roster() }))
                 }
-                Wait::Admit { .. } => late.then(|| timed_out("the disk did not confirm the admission in time")),
+                Wait::Admit { .. } => late.then(|| AgentProblem::AdmissionUnconfirmed.into()),
                 Wait::Held { hlc } if holds(*hlc) => Some(Reply::Held),
-                Wait::Held { .. } => late.then(|| timed_out("the write has not reached this node in time")),
+                Wait::Held { .. } => late.then(|| AgentProblem::NotReplicated.into()),
             };
             let stays = reply.is_none();
             out.extend(reply.map(|reply| (pending.request, reply)));
@@ -208,9 +205,9 @@ impl Acks {
     }
 
     /// Takes out everything, as it cannot be answered any more.
-    pub(crate) fn give_up(&mut self, text: &str) -> Vec<(RequestId, Reply)> {
-        let problem = || Problem { kind: ProblemKind::Unavailable, text: String::from(text) };
-        self.list.drain(..).map(|pending| (pending.request, Reply::Problem(problem()))).collect()
+    pub(crate) fn give_up(&mut self, cause: &str) -> Vec<(RequestId, Reply)> {
+        let failed = || AgentProblem::Failed { cause: cause.into() }.into();
+        self.list.drain(..).map(|pending| (pending.request, failed())).collect()
     }
 
     pub(crate) fn next(&self) -> Option<Instant> {
@@ -231,10 +228,6 @@ impl Acks {
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
-}
-
-fn timed_out(text: &str) -> Reply {
-    Reply::Problem(Problem { kind: ProblemKind::TimedOut, text: String::from(text) })
 }
 
 #[cfg(test)]
@@ -299,8 +292,7 @@ mod tests {
     fn what_to_do_is_said_where_the_disk_did_not_confirm() {
         let late = answers(&mut acks(2), 100);
         let [(_, Reply::Problem(problem))] = late.as_slice() else { panic!("{late:?}") };
-        let remedy = problem.text.rsplit_once("; ").map(|(_, remedy)| remedy);
-        assert_eq!(remedy, Some("look what is in force before you ask for it again"));
+        assert_eq!(problem.message().remedy, "look what is in force before you ask for it again");
     }
 
     #[test]
@@ -316,6 +308,8 @@ mod tests {
         let mut acks = acks(1);
         acks.durable(PersistSeq(2));
         let replies = answers(&mut acks, 100);
-        assert!(matches!(replies.as_slice(), [(_, Reply::Problem(p))] if p.kind == ProblemKind::TimedOut));
+        assert!(
+            matches!(replies.as_slice(), [(_, Reply::Problem(p))] if p.kind() == crate::contract::ProblemKind::TimedOut)
+        );
     }
 }

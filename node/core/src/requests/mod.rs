@@ -15,7 +15,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::{MemberState, PersistSeq};
-use dunlin_gossip::engine::{Gossip, WriteError};
+use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
@@ -25,7 +25,10 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Class, Kind, RecordId, codec};
 
-use crate::contract::{Ack, DeployOptions, Output, Outputs, Problem, ProblemKind, Reply, Request, RequestId, Written};
+use crate::contract::{
+    Ack, AgentProblem, DeployOptions, NodeProblem, Output, Outputs, Reply, Request, RequestId, StackProblem,
+    TokenProblem, Written,
+};
 use crate::engine::Node;
 use crate::lease;
 use crate::nodes::tokens;
@@ -158,11 +161,10 @@ impl Node {
 
     fn may_ask(&self) -> Result<(), Reply> {
         if self.failed {
-            return Err(problem(ProblemKind::Unavailable, "this node's disk failed; ask another node"));
+            return Err(AgentProblem::DiskFailed.into());
         }
         if self.acks.is_full() {
-            let text = "too many requests wait on this node; try again, or another";
-            return Err(problem(ProblemKind::Unavailable, text));
+            return Err(AgentProblem::Busy.into());
         }
         Ok(())
     }
@@ -194,15 +196,11 @@ impl Node {
 
     fn write(&mut self, asked: Asked<'_>, batch: Batch, keep: Keep, now: Instant, wall: Wall) -> Result<(), Reply> {
         if self.leaving.is_some() {
-            return Err(problem(ProblemKind::Unavailable, "this node is leaving the cluster; ask another node"));
+            return Err(AgentProblem::Leaving.into());
         }
         let revisions = self.revisions_of(&batch);
         let written = self.gossip.write(now, wall, asked.asker, batch, &mut self.gouts);
-        let (hlc, seq) = written.map_err(|error| {
-            let is_pace = matches!(error, WriteError::TooFast { .. });
-            let kind = if is_pace { ProblemKind::TooMany } else { ProblemKind::Unavailable };
-            problem(kind, &error.to_string())
-        })?;
+        let (hlc, seq) = written.map_err(AgentProblem::from)?;
         let wait = WriteWait { hlc, seq, wanted: self.wanted_copies(keep.ack), warnings: asked.warnings, revisions };
         self.acks.write(asked.id, Acks::deadline(now, keep.timeout), wait);
         self.note_ack(keep.ack);
@@ -259,13 +257,11 @@ impl Node {
     ) -> Result<(Batch, Vec<String>), Reply> {
         let (services, idle) = self.keep_replicas(stack, services, options);
         let services = &services;
-        let removals = self.check_replacement(stack, services, options).map_err(Reply::Problem)?;
-        let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, services, policies)
-            .map(|plan| plan.warnings)
-            .and_then(|warnings| lease::admit::check(stack, services).map(|()| warnings))
-            .and_then(|warnings| validate::naming(stack, services).map(|()| warnings))
-            .and_then(|warnings| validate::order(stack, services, |_| true).map(|()| warnings))
-            .map_err(|faults| problem(ProblemKind::BadRequest, &faults))?;
+        let removals = self.check_replacement(stack, services, options)?;
+        let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, services, policies)?.warnings;
+        lease::admit::check(stack, services)?;
+        validate::naming(stack, services)?;
+        validate::order(stack, services, |_| true)?;
         warnings.extend(self.voters_warning(services));
         warnings.extend(removals.into_iter().chain(idle));
         let stamp = self.stamp(wall);
@@ -273,7 +269,7 @@ impl Node {
         let named = services.keys().map(|name| (name.clone(), stamp)).collect();
         let manifest = self.next_manifest(stack, stamp, named);
         if let Some(waves) = waves {
-            validate::staged(stack, services).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
+            validate::staged(stack, services)?;
             if let Some(mut batch) = self.staging(stack, services, policies, waves, &manifest)? {
                 batch.extend(self.record_origin(stack, options));
                 warnings.extend(validate::unordered(services));
@@ -347,11 +343,11 @@ impl Node {
             || self.view.volumes().values().any(|home| home.stack.as_ref() == Some(stack));
         if keys.is_empty() && staged.is_empty() && !is_left {
             let called_so = self.view.services().keys().find(|key| key.service.as_str() == stack.as_str());
-            let remedy = match called_so {
-                Some(service) => alloc::format!("name the service with its stack: {service}"),
-                None => "`dunlin stacks` lists them".to_string(),
-            };
-            return Err(problem(ProblemKind::NotFound, &alloc::format!("there is no stack {stack}; {remedy}")));
+            let stack = stack.clone();
+            return Err(match called_so {
+                Some(service) => StackProblem::IsAService { stack, service: service.clone() }.into(),
+                None => StackProblem::NoSuchStack { stack }.into(),
+            });
         }
         // Also those of which nothing is understood here.
         let named = self.manifest(stack).services.into_keys();
@@ -368,14 +364,11 @@ impl Node {
         let state = self.gossip.state();
         let removal = state.value(&RecordId::removal(entry.node)).and_then(|r| r.read_as::<Removal>());
         if removal.is_some_and(|r| r.kind == RemovalKind::Revoked) {
-            return Err(problem(
-                ProblemKind::Denied,
-                "this node was removed for good; start it with an empty data directory",
-            ));
+            return Err(NodeProblem::Revoked.into());
         }
         if let Some(token) = entry.token {
             let Some(token) = self.view.tokens().get(&token) else {
-                return Err(problem(ProblemKind::Denied, "the token was removed meanwhile"));
+                return Err(TokenProblem::RemovedMeanwhile.into());
             };
             self.has_uses_left(token, Some(entry.node))?;
         }
@@ -386,9 +379,7 @@ impl Node {
             other.name == entry.name.as_str() && other.node != entry.node && (stands || other.node == self.me)
         });
         if let Some(other) = namesake {
-            let text =
-                alloc::format!("node {} is named {} already; choose another with --name", other.node, other.name);
-            return Err(problem(ProblemKind::Denied, &text));
+            return Err(NodeProblem::NameTaken { node: other.node, name: other.name }.into());
         }
         let record = RecordId::roster(entry.node);
         let (_, seq) = self.gossip.state_fact(now, wall, record, codec::encode(entry), &mut self.gouts);
@@ -470,8 +461,4 @@ pub(crate) fn listed(mut names: Vec<String>) -> String {
     names.truncate(MAX_NAMED);
     let more = if more > 0 { alloc::format!(" and {more} more") } else { String::new() };
     names.join(", ") + &more
-}
-
-pub(crate) fn problem(kind: ProblemKind, text: &str) -> Reply {
-    Reply::Problem(Problem { kind, text: text.to_string() })
 }

@@ -11,9 +11,9 @@ use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::wire::{Grasp, Kind, Record, RecordId};
 
-use crate::contract::{NodeEvent, ProblemKind, Reply};
+use crate::contract::{AgentProblem, NodeEvent, Reply};
 use crate::engine::Node;
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::text::register_text;
 
 impl Node {
@@ -25,7 +25,7 @@ impl Node {
             let is_kept = held.iter().any(|record| record.payload() == Some(payload));
             let foreign = held.iter().find(|record| self.config.wire.grasp(record) != Grasp::Whole);
             if let Some(record) = foreign.filter(|_| !is_kept && !planted(Bug::EditDropsFields)) {
-                return Err(problem(ProblemKind::Unavailable, &self.who_may(id, record)));
+                return Err(self.newer_fields(id, record).into());
             }
         }
         Ok(())
@@ -44,20 +44,13 @@ impl Node {
         self.log.node(self.me, NodeEvent::UnknownFields { service, version: self.config.header.version.clone() });
     }
 
-    fn who_may(&self, id: &RecordId, record: &Record) -> String {
+    fn newer_fields(&self, id: &RecordId, record: &Record) -> AgentProblem {
         let ordered = |node| alloc::format!("what is ordered of node {}", self.called(node).0);
-        let what = id.ordered_node().map_or_else(|| register_text(id), ordered);
-        let mine = &self.config.header.version;
-        let remedy = self.newer(record).map_or_else(
-            || "no node that runs here knows them: upgrade one, or deploy the stack's whole file, which replaces them".to_string(),
-            |node| {
-                let (name, version) = self.called(node);
-                alloc::format!("ask node {name}, which runs dunlin {version}, or deploy the stack's whole file, which replaces them")
-            },
-        );
-        alloc::format!(
-            "{what} was written by a newer dunlin and has fields that this node's version ({mine}) does not know and would drop; {remedy}"
-        )
+        AgentProblem::NewerFields {
+            record: id.ordered_node().map_or_else(|| register_text(id), ordered),
+            version: self.config.header.version.clone(),
+            newer: self.newer(record).map(|node| self.called(node)),
+        }
     }
 
     /// A node that is there and speaks more than this one: the author, if it still does, or the first.

@@ -4,7 +4,7 @@
 //! either adds is in force ([`merged`]).
 
 use alloc::collections::BTreeMap;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
@@ -13,12 +13,12 @@ use dunlin_gossip::model::{Job, Mode, Service, ServiceKey, ServiceName, StackMan
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{ProblemKind, Reply, UNNAMED_RUN};
+use crate::contract::{Reply, ServiceProblem, StackProblem, UNNAMED_RUN};
 use crate::engine::Node;
 use crate::lease;
 use crate::query::ask;
+use crate::requests::Batch;
 use crate::requests::validate;
-use crate::requests::{Batch, problem};
 
 /// Ended runs without a name of their own that a stack keeps, for those who want to see what became of them. A guess.
 const KEPT_RUNS: usize = 100;
@@ -41,28 +41,21 @@ impl Node {
         let held = all.keys().find(|held| held.as_str().eq_ignore_ascii_case(key.service.as_str()));
         let upcoming = self.gossip.state().upcoming_value(&RecordId::service(key)).map(|_| &key.service);
         if let Some(held) = held.or(upcoming) {
-            let text = alloc::format!(
-                "there is a service {stack}/{held} already; name it otherwise, or remove that one first"
+            return Err(
+                ServiceProblem::Exists { key: ServiceKey { stack: stack.clone(), service: held.clone() } }.into()
             );
-            return Err(problem(ProblemKind::BadRequest, &text));
         }
         let old = self.old_runs(stack);
         old.iter().for_each(|run| drop(all.remove(&run.service)));
         if all.len() >= MAX_SERVICES {
-            let text = alloc::format!("stack {stack} has {} services already; remove what is done with", all.len());
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(StackProblem::Full { stack: stack.clone(), count: all.len() }.into());
         }
         all.insert(key.service.clone(), service.clone());
-        let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, &all, &BTreeMap::new())
-            .map(|plan| plan.warnings)
-            .and_then(|warnings| lease::admit::check(stack, &all).map(|()| warnings))
-            .map_err(|faults| problem(ProblemKind::BadRequest, &faults))?;
-        let name = alloc::format!("{key}: ");
-        warnings.retain(|warning| warning.starts_with(&name));
+        let warnings = ask::warnings_of(&self.view, &self.voters().voters, key, &all)?;
+        lease::admit::check(stack, &all)?;
         let (stamp, only) = (self.stamp(wall), BTreeMap::from([(key.service.clone(), service.clone())]));
-        validate::naming(stack, &only)
-            .and_then(|()| validate::order(stack, &all, |name| only.contains_key(name)))
-            .map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
+        validate::naming(stack, &only)?;
+        validate::order(stack, &all, |name| only.contains_key(name))?;
         let begun = self.begin_jobs(stack, &only, stamp);
         let mut manifest = self.manifest(stack);
         manifest.services.insert(key.service.clone(), stamp);
@@ -82,10 +75,7 @@ impl Node {
         let (mut manifest, mut batch) = (self.manifest(stack), Batch::new());
         let is_held = self.view.held(stack).any(|(held, ..)| held == key);
         if !self.take_out(key, &mut manifest, &mut batch) && !is_held {
-            return Err(problem(
-                ProblemKind::NotFound,
-                &alloc::format!("there is no service {key}; dunlin services lists them"),
-            ));
+            return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());
         }
         let is_last = manifest.services.is_empty();
         batch.push((RecordId::stack(stack), (!is_last).then(|| codec::encode(&manifest))));
@@ -117,14 +107,11 @@ impl Node {
     }
 
     /// Refuses what the end of a stack's first wave would undo; `instead` is what to do but wait for that.
-    pub(crate) fn without_wave(&self, stack: &StackName, instead: &str) -> Result<(), Reply> {
+    pub(crate) fn without_wave(&self, stack: &StackName, instead: &'static str) -> Result<(), Reply> {
         if self.view.wave(stack).is_none() && self.upcoming_wave(stack).is_none() {
             return Ok(());
         }
-        let text = alloc::format!(
-            "stack {stack} has a deploy in its first wave, which would undo this; wait for its end, or {instead}"
-        );
-        Err(problem(ProblemKind::Unavailable, &text))
+        Err(StackProblem::WaveInProgress { stack: stack.clone(), instead }.into())
     }
 }
 

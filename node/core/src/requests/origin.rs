@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use dunlin_gossip::model::{Origin, Service, ServiceName, StackName};
 use dunlin_gossip::wire::{RecordId, codec};
 
-use crate::contract::{DeployOptions, Problem, ProblemKind};
+use crate::contract::{DeployOptions, Problem, StackProblem};
 use crate::engine::Node;
 use crate::requests::{Batch, listed};
 use crate::text::node_name;
@@ -29,9 +29,8 @@ impl Node {
         services: &BTreeMap<ServiceName, Service>,
         options: &DeployOptions,
     ) -> Result<Vec<String>, Problem> {
-        let refuse = |text| Err(Problem { kind: ProblemKind::BadRequest, text });
         if options.folder.as_ref().is_some_and(|folder| folder.len() > MAX_FOLDER) {
-            return refuse(format!("the project directory has more than {MAX_FOLDER} bytes; deploy from another"));
+            return Err(StackProblem::ProjectPathTooLong { limit: MAX_FOLDER }.into());
         }
         let mut running: BTreeSet<ServiceName> = self.manifest(stack).services.into_keys().collect();
         running.extend(self.view.wave(stack).into_iter().flat_map(|wave| wave.services.keys().cloned()));
@@ -47,11 +46,7 @@ impl Node {
             let place = |origin: Origin| format!("{} on {}", origin.folder, node_name(&self.view, origin.node));
             let (last, new) = (place(last), place(new));
             if removes_all && !options.replace {
-                return refuse(format!(
-                    "stack {stack} was deployed from {last} and runs {names}\n\
-                     the project in {new} has none of these services and would remove them; \
-                     give it another name with --stack NAME, or replace the stack with --replace"
-                ));
+                return Err(StackProblem::OtherProject { stack: stack.clone(), last, new, services: names }.into());
             }
             warnings.push(format!("stack {stack} was last deployed from {last}"));
         }

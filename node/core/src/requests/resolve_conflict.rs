@@ -4,6 +4,7 @@
 //! name go.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
@@ -11,9 +12,9 @@ use dunlin_gossip::model::{Asker, ServiceKey, ServiceName, StackManifest, StackN
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 
-use crate::contract::{ProblemKind, Reply};
+use crate::contract::{AgentProblem, Reply, RequestProblem};
 use crate::engine::Node;
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::view;
 
 impl Node {
@@ -22,20 +23,18 @@ impl Node {
         // Who chose did not know what is on its way to disk: that must not be undone.
         let siblings = self.gossip.state().upcoming(register);
         let Some(kept) = siblings.iter().find(|record| record.hash() == keep) else {
-            let text = "this version is not held any more, or not yet; `dunlin conflicts` lists what is";
-            return Err(problem(ProblemKind::NotFound, text));
+            return Err(RequestProblem::NoSuchVersion.into());
         };
         let value = kept.payload().map(Vec::from);
         let key = core::str::from_utf8(&register.key).unwrap_or_default();
         match (register.class, register.kind, key.split_once('/')) {
             (Class::ManyWriters, Kind::STACK, None) => {
-                let stack =
-                    StackName::new(key).map_err(|e| problem(ProblemKind::BadRequest, &alloc::format!("{e}")))?;
+                let stack = StackName::new(key).map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
                 self.whole(&stack, &siblings, kept, wall)
             }
             (Class::ManyWriters, Kind::SERVICE, Some((stack, service))) => {
                 let names = StackName::new(stack).and_then(|stack| Ok((stack, ServiceName::new(service)?)));
-                let (stack, service) = names.map_err(|e| problem(ProblemKind::BadRequest, &alloc::format!("{e}")))?;
+                let (stack, service) = names.map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
                 let stamp = self.stamp(wall);
                 let mut manifest = self.manifest(&stack);
                 let mut batch = Batch::new();
@@ -59,15 +58,13 @@ impl Node {
                 Ok(batch)
             }
             (Class::ManyWriters, ..) => Ok(Vec::from([(register.clone(), value)])),
-            (Class::OneWriter | Class::GrowOnly, ..) => {
-                Err(problem(ProblemKind::BadRequest, "nothing of this kind can be in conflict"))
-            }
+            (Class::OneWriter | Class::GrowOnly, ..) => Err(RequestProblem::CannotConflict.into()),
         }
     }
 
     /// A stack as one of its deploys, or its removal, would have it.
     fn whole(&self, stack: &StackName, siblings: &[Record], kept: &Record, wall: Wall) -> Result<Batch, Reply> {
-        let unreadable = || problem(ProblemKind::Unavailable, "a newer version of dunlin wrote this; settle it there");
+        let unreadable = || Reply::from(AgentProblem::NewerRecord);
         if kept.payload().is_none() {
             return self.removal(stack);
         }

@@ -4,7 +4,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
@@ -12,11 +12,11 @@ use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Record, RecordId, codec};
 
-use crate::contract::{DeployOptions, ProblemKind, Reply};
+use crate::contract::{DeployOptions, Reply, ServiceProblem, StackProblem};
 use crate::engine::Node;
+use crate::requests::Batch;
 use crate::requests::contradictions::never;
 use crate::requests::validate;
-use crate::requests::{Batch, problem};
 
 impl Node {
     /// The batch that scales a service, and warnings for its author.
@@ -69,8 +69,7 @@ impl Node {
         let force = self.view.services().get(key).ok_or_else(|| unknown(key))?;
         let asked = held.read_as().unwrap_or_else(|| (*force.service).clone());
         let Some(mut mode) = asked.mode.with_count(replicas) else {
-            let text = format!("{key} is global: it runs once on each node and cannot be scaled");
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(ServiceProblem::ScalesGlobal { key: key.clone() }.into());
         };
         if mode.cron().is_some()
             && let Some(job) = mode.job_mut()
@@ -78,13 +77,18 @@ impl Node {
             // Runs that were due already keep their count.
             job.since = stamp;
         }
-        validate::replicas(key, mode).map_err(|fault| problem(ProblemKind::BadRequest, &fault))?;
+        validate::replicas(key, mode)?;
         let stacked =
             self.view.services_of(&key.stack).map(|(key, force)| (key.service.clone(), (*force.service).clone()));
         let mut stacked: BTreeMap<ServiceName, Service> = stacked.collect();
         stacked.insert(key.service.clone(), Service { mode, spec: asked.spec });
         if let Some(fault) = never(Some(&key.stack), &stacked).iter().find(|fault| fault.service == key.service) {
-            return Err(problem(ProblemKind::BadRequest, &format!("{key}: {}; {}", fault.what, fault.remedy)));
+            return Err(StackProblem::Contradiction {
+                key: key.clone(),
+                what: fault.what.clone(),
+                remedy: fault.remedy,
+            }
+            .into());
         }
         // Encoding the specification again could give other bytes, and so another revision.
         let mut payload = codec::encode(&mode);
@@ -99,5 +103,5 @@ pub(crate) fn specification(record: &Record) -> Option<&[u8]> {
 }
 
 fn unknown(key: &ServiceKey) -> Reply {
-    problem(ProblemKind::NotFound, &format!("there is no service {key}"))
+    ServiceProblem::NoSuchService { name: key.to_string() }.into()
 }

@@ -16,40 +16,50 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
+use crate::contract::{Problem, StackProblem};
 use crate::jobs::cron::{Dates, is_ever};
 use crate::network;
 use crate::placement::{self, Candidate, Misfit, Waiting, device};
 use crate::text::{bytes, cpus};
 use crate::view;
 
-/// Checks a stack. The warnings, or what is wrong with it: every fault, one line each.
-pub(crate) fn check(
-    stack: &StackName,
-    services: &BTreeMap<ServiceName, Service>,
-    nodes: &[Candidate<'_>],
-) -> Result<Vec<String>, String> {
+/// Finds all faults of a stack that do not depend on the nodes.
+pub(crate) fn check(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
     let mut faults = Vec::new();
-    let mut warnings = Vec::new();
-    let has_network = network::warnings::is_everywhere(nodes);
     if services.len() > MAX_SERVICES {
-        faults.push(format!("{} services; a stack has at most {MAX_SERVICES}: split it", services.len()));
+        faults.push(StackProblem::TooManyServices { count: services.len() });
     }
-    let never = crate::requests::contradictions::never(Some(stack), services);
-    faults.extend(never.iter().map(|fault| format!("{stack}/{}: {}; {}", fault.service, fault.what, fault.remedy)));
+    for fault in crate::requests::contradictions::never(Some(stack), services) {
+        let key = key_of(stack, &fault.service);
+        faults.push(StackProblem::Contradiction { key, what: fault.what, remedy: fault.remedy });
+    }
     for (name, service) in services {
-        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-        if let Err(fault) = replicas(&key, service.mode) {
-            faults.push(fault);
-        }
+        let key = key_of(stack, name);
+        faults.extend(replicas(&key, service.mode).err());
         shape(&key, &service.spec, &mut faults);
-        job(&key, service, &mut faults, &mut warnings);
-        placeable(&key, &service.spec, nodes, &mut warnings);
-        if !has_network {
-            nameless(&key, service, &mut warnings);
-        }
+        job(&key, service, &mut faults);
     }
-    warnings.extend(network::warnings::missing_on(stack, services, nodes));
-    if faults.is_empty() { Ok(warnings) } else { Err(faults.join("\n")) }
+    Problem::check(faults)
+}
+
+/// The warnings about a valid service: why it may not run on these nodes, or not as its author expects.
+pub(crate) fn warnings(key: &ServiceKey, service: &Service, nodes: &[Candidate<'_>]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if service.mode.job().is_some() && service.mode.count() == Some(0) {
+        warnings.push(match service.mode.cron() {
+            None => format!("{key}: a job of no slots is complete at once"),
+            Some(_) => format!("{key}: no run begins while it has no replicas; scale it to go on"),
+        });
+    }
+    placeable(key, &service.spec, nodes, &mut warnings);
+    if !network::warnings::is_everywhere(nodes) {
+        nameless(key, service, &mut warnings);
+    }
+    warnings
+}
+
+fn key_of(stack: &StackName, service: &ServiceName) -> ServiceKey {
+    ServiceKey { stack: stack.clone(), service: service.clone() }
 }
 
 /// Checks how services go over to new revisions. The warnings, or what is wrong.
@@ -57,19 +67,15 @@ pub(crate) fn rollouts(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, Problem> {
     let canaries = |(name, policy): (&ServiceName, &RolloutPolicy)| {
-        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+        let key = key_of(stack, name);
         let count = policy.canary.map(|canary| canary.count)?;
         match services.get(name).map(|service| service.mode) {
-            None => Some(format!("{key}: a policy of rollouts, and no such service; remove it")),
-            Some(Mode::Global) => Some(format!("{key}: a global service has no canaries; remove them")),
-            Some(Mode::Job(_) | Mode::GlobalJob(_) | Mode::Cron(_)) => {
-                Some(format!("{key}: a job has no canaries; remove them"))
-            }
-            Some(Mode::Replicated(n)) if count > n => {
-                Some(format!("{key}: {count} canaries of {n} replicas; have fewer canaries or more replicas"))
-            }
+            None => Some(StackProblem::PolicyWithoutService { key }),
+            Some(Mode::Global) => Some(StackProblem::GlobalWithCanaries { key }),
+            Some(Mode::Job(_) | Mode::GlobalJob(_) | Mode::Cron(_)) => Some(StackProblem::JobWithCanaries { key }),
+            Some(Mode::Replicated(n)) if count > n => Some(StackProblem::TooManyCanaries { key, count, replicas: n }),
             Some(Mode::Replicated(_)) => None,
         }
     };
@@ -79,14 +85,9 @@ pub(crate) fn rollouts(
         let is_held = services.get(name).is_some_and(|service| {
             service.mode == Mode::Global && service.spec.ports.iter().any(|port| port.published.is_some())
         });
-        (starts_first(policy) && is_held).then(|| {
-            format!("{stack}/{name}: a global service has its port once on each host, so that none can start before the other has stopped; let it stop first")
-        })
+        (starts_first(policy) && is_held).then(|| StackProblem::GlobalStartsFirst { key: key_of(stack, name) })
     };
-    let faults: Vec<String> = policies.iter().filter_map(canaries).chain(policies.iter().filter_map(orders)).collect();
-    if !faults.is_empty() {
-        return Err(faults.join("\n"));
-    }
+    Problem::check(policies.iter().filter_map(canaries).chain(policies.iter().filter_map(orders)))?;
     let has_data = |name: &ServiceName| services.get(name).is_some_and(|s| s.spec.data(stack).next().is_some());
     let stop_first = policies.iter().filter(|(name, policy)| starts_first(policy) && has_data(name));
     let warning = |(name, _): (&ServiceName, &RolloutPolicy)| {
@@ -96,50 +97,40 @@ pub(crate) fn rollouts(
 }
 
 /// Checks a number of replicas.
-pub(crate) fn replicas(key: &ServiceKey, mode: Mode) -> Result<(), String> {
+pub(crate) fn replicas(key: &ServiceKey, mode: Mode) -> Result<(), StackProblem> {
     match mode.count() {
-        Some(n) if n > MAX_REPLICAS => Err(format!("{key}: {n} replicas; a service has at most {MAX_REPLICAS}")),
+        Some(n) if n > MAX_REPLICAS => Err(StackProblem::TooManyReplicas { key: key.clone(), count: n }),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Checks what is to run to completion.
-fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<String>, warnings: &mut Vec<String>) {
+fn job(key: &ServiceKey, service: &Service, faults: &mut Vec<StackProblem>) {
     let Some(job) = service.mode.job() else { return };
     if service.spec.restart.condition == RestartCondition::Any {
-        faults.push(format!("{key}: a job is not run again once it has finished; let it restart on-failure, or never"));
+        faults.push(StackProblem::JobRestartsAlways { key: key.clone() });
     }
     if job.timeout == Some(Duration::ZERO) {
-        faults.push(format!("{key}: a timeout of nothing; leave it out for none"));
+        faults.push(StackProblem::ZeroTimeout { key: key.clone() });
     }
     if service.mode.is_global() && job.parallelism > 0 {
-        faults.push(format!("{key}: the slots of a global job have no order; leave 'parallelism' out"));
+        faults.push(StackProblem::GlobalJobWithParallelism { key: key.clone() });
     }
-    match (service.mode.count(), service.mode.cron()) {
-        (Some(0), None) => warnings.push(format!("{key}: a job of no slots is complete at once")),
-        (Some(0), Some(_)) => {
-            warnings.push(format!("{key}: no run begins while it has no replicas; scale it to go on"))
-        }
-        (Some(_) | None, _) => {}
-    }
+
     let Some(cron) = service.mode.cron() else { return };
     if Dates::of(cron).is_none() {
-        faults.push(format!("{key}: there is no time zone '{}'; write a name of the IANA database", cron.zone));
+        faults.push(StackProblem::UnknownTimeZone { key: key.clone(), zone: cron.zone.to_string() });
     } else if !is_ever(&cron.calendar) {
-        faults.push(format!("{key}: '{}' never comes due; name a day that there is", cron.calendar));
+        faults.push(StackProblem::NeverDue { key: key.clone(), calendar: cron.calendar.to_string() });
     }
 }
 
 /// Checks for how long clients may keep the names of what is new. Older nodes let in more, and what is there already stays.
-pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), String> {
-    const MOST: u32 = Naming::MAX_TTL;
+pub(crate) fn naming(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
     let ttls = services.iter().map(|(name, service)| (name, service.spec.naming.ttl));
-    let longer = ttls.filter(|(_, ttl)| *ttl > MOST);
-    let fault = |(name, ttl): (&ServiceName, u32)| {
-        format!("{stack}/{name}: a TTL of {ttl} s; choose {MOST} s at most, what stops waits no longer for clients")
-    };
-    let faults: Vec<String> = longer.map(fault).collect();
-    if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
+    let longer = ttls.filter(|(_, ttl)| *ttl > Naming::MAX_TTL);
+    let fault = |(name, ttl): (&ServiceName, u32)| StackProblem::TtlTooLong { key: key_of(stack, name), seconds: ttl };
+    Problem::check(longer.map(fault))
 }
 
 /// Checks who goes first among the services of a stack, for those that are new: what waits for what never comes would
@@ -148,29 +139,25 @@ pub(crate) fn order(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     is_new: impl Fn(&ServiceName) -> bool,
-) -> Result<(), String> {
+) -> Result<(), Problem> {
     let mut faults = Vec::new();
     for (name, service) in services.iter().filter(|(name, _)| is_new(name)) {
         for Dependency { service: first, until, .. } in &service.spec.depends_on {
             let mode = services.get(first).map(|service| service.mode);
-            let what = match mode {
-                _ if first == name => "itself: remove that from its 'depends_on'".to_string(),
-                None => format!("{first}, which the stack does not have: add it, or remove it from 'depends_on'"),
-                Some(Mode::Cron(_)) => {
-                    format!("{first}, of which nothing runs but by the calendar: remove it from 'depends_on'")
-                }
+            let (key, first) = (key_of(stack, name), first.clone());
+            faults.push(match mode {
+                _ if first == *name => StackProblem::DependsOnItself { key },
+                None => StackProblem::DependsOnUnknown { key, first },
+                Some(Mode::Cron(_)) => StackProblem::DependsOnCron { key, first },
                 Some(Mode::Replicated(_) | Mode::Global) if *until == Until::Finished => {
-                    format!("the end of {first}, which is no job: make it one, or wait until it is healthy")
+                    StackProblem::DependsOnEndOfService { key, first }
                 }
-                Some(_) if needs(stack, services, (first, name)) => {
-                    format!("{first}, which cannot begin before it: remove one 'depends_on' or affinity of the two")
-                }
+                Some(_) if needs(stack, services, (&first, name)) => StackProblem::DependencyCycle { key, first },
                 Some(_) => continue,
-            };
-            faults.push(format!("{stack}/{name} waits for {what}"));
+            });
         }
     }
-    if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
+    Problem::check(faults)
 }
 
 /// True if a service cannot begin before another one, directly or through others: it goes after it, or must be near it.
@@ -194,14 +181,9 @@ fn needs(
 }
 
 /// Checks a deploy on which only some nodes act at first.
-pub(crate) fn staged(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), String> {
+pub(crate) fn staged(stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Result<(), Problem> {
     let jobs = services.iter().filter(|(_, service)| service.mode.job().is_some());
-    let faults: Vec<String> = jobs
-        .map(|(name, _)| {
-            format!("{stack}/{name}: a job cannot be tried on the nodes of a first wave, since what it did stays; move it to a stack of its own, or leave 'waves' out")
-        })
-        .collect();
-    if faults.is_empty() { Ok(()) } else { Err(faults.join("\n")) }
+    Problem::check(jobs.map(|(name, _)| StackProblem::JobInWave { key: key_of(stack, name) }))
 }
 
 /// What the author of such a deploy should know of its order.
@@ -210,21 +192,21 @@ pub(crate) fn unordered(services: &BTreeMap<ServiceName, Service>) -> Option<Str
     has_order.then(|| "the nodes of the first wave begin everything at once, whatever 'depends_on' says".to_string())
 }
 
-fn shape(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<String>) {
+fn shape(key: &ServiceKey, spec: &ServiceSpec, faults: &mut Vec<StackProblem>) {
     if let Workload::Exec(exec) = &spec.workload
         && exec.argv.is_empty()
     {
-        faults.push(format!("{key}: the command is empty; name a program"));
+        faults.push(StackProblem::EmptyCommand { key: key.clone() });
     }
     let (mut fixed, mut names) = (BTreeSet::new(), BTreeSet::new());
     for port in &spec.ports {
         if let Some(number) = port.published
             && !fixed.insert((port.protocol, number))
         {
-            faults.push(format!("{key}: port {number}/{} is published twice; remove one", port.protocol.as_str()));
+            faults.push(StackProblem::DuplicatePort { key: key.clone(), number, protocol: port.protocol });
         }
         if !names.insert(port.name.as_str()) {
-            faults.push(format!("{key}: two ports are named {:?}; give them different names", port.name));
+            faults.push(StackProblem::DuplicatePortName { key: key.clone(), name: port.name.to_string() });
         }
     }
 }

@@ -5,7 +5,7 @@
 //! are run once more.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
@@ -16,9 +16,9 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, RecordId, codec};
 
 use super::turns;
-use crate::contract::{ProblemKind, Reply};
+use crate::contract::{Reply, ServiceProblem};
 use crate::engine::Node;
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::view::View;
 
 impl Node {
@@ -29,7 +29,7 @@ impl Node {
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
         if services.is_empty() {
-            return Err(problem(ProblemKind::BadRequest, "no service is named; dunlin services lists them"));
+            return Err(ServiceProblem::NoneNamed.into());
         }
         let stamp = self.stamp(wall);
         let (mut batch, mut warnings, mut manifests) = (Batch::new(), Vec::new(), BTreeMap::new());
@@ -49,14 +49,13 @@ impl Node {
         manifest: &mut StackManifest,
         warnings: &mut Vec<String>,
     ) -> Result<Batch, Reply> {
-        let unknown = || problem(ProblemKind::NotFound, &alloc::format!("there is no service {key}; dunlin services"));
+        let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
         let force = self.view.services().get(key).ok_or_else(unknown)?;
         self.without_wave(&key.stack, "deploy with --activate")?;
         let (asked, held) = self.last_asked(key).ok_or_else(unknown)?;
         let mut service = held.read_as().unwrap_or_else(|| (*force.service).clone());
         if service.mode.cron().is_some() {
-            let text = alloc::format!("{key} has nothing to start anew: its runs begin by their schedule");
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(ServiceProblem::RestartsCron { key: key.clone() }.into());
         }
         if let Some(job) = service.mode.job_mut() {
             let begun = self.after_claims(key, stamp);

@@ -3,12 +3,11 @@
 //! Whether they may is a matter of the [view](crate::view) alone. What changes it is something of those that go first, or
 //! of nodes; it is told here, since nobody else looks at what waits for others.
 
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, Until};
+use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 
+use crate::contract::WaitReason;
 use crate::engine::Node;
 use crate::view::View;
 
@@ -27,22 +26,17 @@ impl Node {
     }
 }
 
-/// What keeps everybody from beginning a service as it is in force, in words.
-pub(crate) fn waits(view: &View, service: &ServiceKey) -> Option<String> {
+/// The dependency that keeps all nodes from starting the revision in force.
+pub(crate) fn waits(view: &View, service: &ServiceKey) -> Option<WaitReason> {
     let first = view.awaited(service)?;
-    let until = match first.until {
-        Until::Started => "to have started",
-        Until::Healthy => "to be ready",
-        Until::Finished => "to finish",
-    };
+
     let key = ServiceKey { stack: service.stack.clone(), service: first.service.clone() };
     let has_failed = view.tally(&key).failed > 0;
-    let end = if has_failed { ", which has failed: the same deploy again tries it again" } else { "" };
-    Some(format!("waits for {} {until}{end}", first.service))
+    Some(WaitReason::Dependency { service: key.service, until: first.until, has_failed })
 }
 
-/// The same of a replica that nobody has; none if it runs as it did before meanwhile.
-pub(crate) fn waits_for(view: &View, replica: &ReplicaKey) -> Option<String> {
+/// The dependency for which an unclaimed replica waits. None if it runs its previous revision meanwhile.
+pub(crate) fn waits_for(view: &View, replica: &ReplicaKey) -> Option<WaitReason> {
     waits(view, &replica.service).filter(|_| view.meanwhile(replica).is_none())
 }
 
@@ -51,7 +45,7 @@ mod tests {
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation, NodeId};
     use dunlin_gossip::model::{
-        Asker, Dependency, Mode, Service, ServiceName, ServiceSpec, StackManifest, StackName, Workload,
+        Asker, Dependency, Mode, Service, ServiceName, ServiceSpec, StackManifest, StackName, Until, Workload,
     };
     use dunlin_gossip::time::Instant;
     use dunlin_gossip::wire::{Context, Record, RecordId, codec};

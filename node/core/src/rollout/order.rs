@@ -16,9 +16,9 @@ use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
 use super::turns;
-use crate::contract::{ProblemKind, Reply, RolloutOrder};
+use crate::contract::{Reply, RolloutOrder, ServiceProblem};
 use crate::engine::Node;
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::view::merged_rollout;
 
 /// What a deploy writes besides its services.
@@ -241,9 +241,8 @@ impl Node {
 
     /// What a person orders about a rollout.
     pub(crate) fn order_rollout(&self, key: &ServiceKey, order: &RolloutOrder, wall: Wall) -> Result<Batch, Reply> {
-        let refuse = |text: &str| Err(problem(ProblemKind::BadRequest, text));
         let Some((asked, _)) = self.view.asked(key).filter(|_| self.view.services().contains_key(key)) else {
-            return Err(problem(ProblemKind::NotFound, &alloc::format!("there is no service {key}; dunlin services")));
+            return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());
         };
         let stamp = self.stamp(wall);
         // What this order is about need not be on disk yet.
@@ -254,17 +253,17 @@ impl Node {
         let force = self.view.services().get(key).map_or(asked, |force| force.revision);
         let has_failed = self.view.is_rolled_back(key) || self.view.has_failed(key, force, &policy);
         let next = match order {
-            RolloutOrder::Pause if held.paused => return refuse("it is paused already; dunlin rollout resume"),
+            RolloutOrder::Pause if held.paused => return Err(ServiceProblem::AlreadyPaused.into()),
             RolloutOrder::Pause => Rollout { paused: true, ..held },
             RolloutOrder::Resume if !held.paused && !has_failed => {
-                return refuse("it is neither paused nor failed; dunlin rollout status");
+                return Err(ServiceProblem::NotPaused.into());
             }
             RolloutOrder::Resume => {
                 let attempt = if has_failed { stamp } else { held.attempt };
                 Rollout { paused: false, attempt, ..held }
             }
             RolloutOrder::Promote if held.policy.canary.is_none() || held.promoted || held.of != newest => {
-                return refuse("no canaries wait to be promoted; dunlin rollout status");
+                return Err(ServiceProblem::NoCanaries.into());
             }
             RolloutOrder::Promote => Rollout { promoted: true, ..held },
             RolloutOrder::Undo { to } => return self.undo(key, *to, has_failed, wall),
@@ -278,7 +277,7 @@ impl Node {
     /// The way back to a kept revision: by default to the one before. What has only been started anew since is not meant by
     /// that, unless this failed.
     fn undo(&self, key: &ServiceKey, to: Option<RevisionId>, has_failed: bool, wall: Wall) -> Result<Batch, Reply> {
-        let unknown = || problem(ProblemKind::NotFound, &alloc::format!("there is no service {key}; dunlin services"));
+        let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
         let (on_disk, service) = self.view.asked(key).ok_or_else(unknown)?;
         self.without_wave(&key.stack, "deploy the old file again")?;
         // What was asked for last need not be on disk yet: then the way back leads to what is.
@@ -293,17 +292,14 @@ impl Node {
             others.max_by_key(|(_, kept)| kept.hlc).map(|(revision, _)| revision)
         };
         let Some(to) = to.or(last).or(replaced).or_else(newest) else {
-            let text = alloc::format!("{key} has no revision to go back to; it was deployed once only");
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(ServiceProblem::NoEarlierRevision { key: key.clone() }.into());
         };
         if to == asked {
-            return Err(problem(ProblemKind::BadRequest, &alloc::format!("{key} is at revision {to} already")));
+            return Err(ServiceProblem::AlreadyAtRevision { key: key.clone(), revision: to }.into());
         }
         let kept = self.gossip.state().upcoming_value(&RecordId::revision(key, to));
         let Some(specification) = kept.as_ref().and_then(|record| wire::specification(record.payload()?)) else {
-            let text =
-                alloc::format!("revision {to} of {key} is not kept; `dunlin rollout history {key}` lists what is");
-            return Err(problem(ProblemKind::NotFound, &text));
+            return Err(ServiceProblem::RevisionNotKept { key: key.clone(), revision: to }.into());
         };
         // As many as were asked for last.
         let (stamp, mut mode) = (self.stamp(wall), upcoming.mode);

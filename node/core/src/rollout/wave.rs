@@ -24,10 +24,10 @@ use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::earliest;
-use crate::contract::{DesiredEvent, ProblemKind, Reply};
+use crate::contract::{DesiredEvent, Reply, StackProblem};
 use crate::engine::Node;
 use crate::placement::{self, Candidate, Waiting};
-use crate::requests::{Batch, problem};
+use crate::requests::Batch;
 use crate::view::InForce;
 
 /// A first wave has at most so many nodes: their names stand in a record.
@@ -106,8 +106,7 @@ impl Node {
             return Ok(None);
         }
         if first > MAX_FIRST {
-            let text = alloc::format!("a first wave of {first} nodes; at most {MAX_FIRST} can be named: ask for fewer");
-            return Err(problem(ProblemKind::BadRequest, &text));
+            return Err(StackProblem::WaveTooLarge { nodes: first, limit: MAX_FIRST }.into());
         }
         let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
         let mut batch: Batch = services

@@ -25,7 +25,7 @@ use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::Own;
-use crate::contract::{Adopted, DesiredEvent, Problem, ProblemKind, Reply};
+use crate::contract::{Adopted, DesiredEvent, Problem, Reply, VolumeProblem};
 use crate::engine::Node;
 use crate::placement;
 use crate::requests::{Batch, listed};
@@ -237,16 +237,15 @@ impl Node {
     /// One does, or there is no such volume.
     pub fn unused(&self, volume: &VolumeName) -> Result<NodeId, Problem> {
         match self.view.mounting(volume).next() {
-            Some(service) => Err(in_use(volume, service, "remove that")),
+            Some(service) => {
+                Err(VolumeProblem::RemovesUsed { volume: volume.clone(), service: service.clone() }.into())
+            }
             None => self.home_known(volume).map(|home| home.node),
         }
     }
 
     fn home_known(&self, volume: &VolumeName) -> Result<&Home, Problem> {
-        self.view.volumes().get(volume).ok_or_else(|| {
-            let text = format!("there is no volume {volume}; `dunlin volume ls` lists them");
-            Problem { kind: ProblemKind::NotFound, text }
-        })
+        self.view.volumes().get(volume).ok_or_else(|| VolumeProblem::NoSuchVolume { volume: volume.clone() }.into())
     }
 
     /// The batch that says which node has a volume's data by now, or that nobody has. Refused while something runs with
@@ -263,8 +262,7 @@ impl Node {
             before => before.ok(),
         };
         if !volume.is_valid() {
-            let text = format!("{volume} names no volume or folder; write a volume's name, or an absolute path");
-            return Err(Reply::Problem(Problem { kind: ProblemKind::BadRequest, text }));
+            return Err(VolumeProblem::InvalidName { volume: volume.clone() }.into());
         }
         if let Some(before) = before.filter(|before| self.view.stands(before.node)) {
             let has_it = |service: &&ServiceKey| {
@@ -272,7 +270,7 @@ impl Node {
                 there.any(|(_, _, alloc)| alloc.holds_room() && alloc.endpoint.is_some())
             };
             if let Some(service) = self.view.mounting(volume).find(has_it) {
-                return Err(Reply::Problem(in_use(volume, service, "scale that to 0")));
+                return Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into());
             }
         }
         let stack = before.map_or(stack, |before| before.stack.clone());
@@ -298,11 +296,6 @@ impl Node {
             )
         })
     }
-}
-
-fn in_use(volume: &VolumeName, service: &ServiceKey, remedy: &str) -> Problem {
-    let text = format!("{} is in use by service {service}; {remedy} first", volume.described());
-    Problem { kind: ProblemKind::BadRequest, text }
 }
 
 /// True if a replica can write what its next process finds again.

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{ConstraintOp, FileTree, Service, ServiceKey, ServiceN
 use super::FoundHome;
 use super::facts::{Cluster, Kind, LocalPath, Report, Survey, binds, copy_name};
 use super::paths::{Rules, Treatment, kind};
+use crate::contract::{Message, Problem, VolumeProblem};
 use crate::requests::listed;
 
 /// Endings by which a missing path looks like a file.
@@ -238,11 +239,19 @@ fn quoted(word: &str) -> String {
     if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
+impl ComposeProject {
+    fn message(&self) -> Message {
+        let Self { stack, node, containers } = self;
+        Message {
+            error: format!("Docker Compose still runs {} on {node}", listed(containers.clone())),
+            remedy: format!("stop that there: `docker compose -p {stack} down`"),
+        }
+    }
+}
+
 impl fmt::Display for ComposeProject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { stack, node, containers } = self;
-        let containers = listed(containers.clone());
-        write!(f, "Docker Compose still runs {containers} on {node}; stop that there: `docker compose -p {stack} down`")
+        self.message().fmt(f)
     }
 }
 
@@ -308,26 +317,43 @@ impl fmt::Display for Note {
     }
 }
 
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::SeveralHolders { volume, nodes } => write!(
-                f,
-                "{} has different data on {}; choose one with `dunlin volume home {} NODE` and deploy again",
-                volume.described(),
-                listed(nodes.clone()),
-                quoted(&volume.0)
+impl Obstacle {
+    fn message(&self) -> Message {
+        let (error, remedy) = match self {
+            Self::SeveralHolders { volume, nodes } => (
+                format!("{} has different data on {}", volume.described(), listed(nodes.clone())),
+                format!("choose one with `dunlin volume home {} NODE` and deploy again", quoted(&volume.0)),
             ),
             Self::CannotTravel { path, target, here } => {
                 let (most, word) = (MAX_SPEC / 1_024, quoted(path));
-                write!(f, "{path} is too large to travel ({most} KiB a service) or cannot be read; ")?;
-                write!(f, "copy it with `rsync -aR {word} {target}:/` to each node that may run it")?;
-                here.as_ref().map_or(Ok(()), |here| write!(f, ", or stay here with `dunlin volume home {word} {here}`"))
+                let stay = here.as_ref().map(|here| format!(", or stay here with `dunlin volume home {word} {here}`"));
+                let copy = format!("copy it with `rsync -aR {word} {target}:/` to each node that may run it");
+                (
+                    format!("{path} is too large to travel ({most} KiB a service) or cannot be read"),
+                    copy + stay.as_deref().unwrap_or_default(),
+                )
             }
-            Self::PathTooLong { path } => {
-                write!(f, "{path} is too long for a folder with a home; use a path of at most {MAX_FOLDER} bytes")
+            Self::PathTooLong { path } => (
+                format!("{path} is too long for a folder with a home"),
+                format!("use a path of at most {MAX_FOLDER} bytes"),
+            ),
+            Self::ComposeWrites { volume, project } => {
+                let Message { error, remedy } = project.message();
+                (format!("{} is in use: {error}", volume.described()), remedy)
             }
-            Self::ComposeWrites { volume, project } => write!(f, "{} is in use: {project}", volume.described()),
-        }
+        };
+        Message { error, remedy }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.message().fmt(f)
+    }
+}
+
+impl From<&Obstacle> for Problem {
+    fn from(obstacle: &Obstacle) -> Self {
+        VolumeProblem::Obstacle { message: obstacle.message() }.into()
     }
 }

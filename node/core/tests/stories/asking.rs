@@ -102,7 +102,7 @@ fn what_a_loss_would_move_is_what_it_moves() {
     let by_zone = ask::suppose(view, &[], &[Change::Drain(format!("zone=z{lost}"))]).expect("an answer");
     assert_eq!((supposed.moves, supposed.unplaceable, &by_zone.changes), (1, 0, &supposed.changes));
     assert_eq!(supposed.headroom.nodes, 3);
-    let nobody = ask::suppose(view, &[], &[Change::Lose("zone=mars".into())]).expect_err("no such zone");
+    let nobody = ask::suppose(view, &[], &[Change::Lose("zone=mars".into())]).expect_err("no such zone").to_string();
     assert!(nobody.contains("no node has the label zone=mars"), "{nobody}");
     let all: Vec<String> = (0..4).map(|n| format!("n{n}")).collect();
     let end = ask::suppose(view, &[], &[Change::Lose(format!("node={}", all.join(",")))]).expect("an answer");
@@ -222,8 +222,8 @@ fn an_explanation_names_the_rule_and_a_label_can_be_tried() {
     assert_eq!((why.nodes[0].place, why.nodes[0].here, why.nodes[0].score.is_some()), (Some(0), true, true));
     assert!(why.nodes.iter().all(|row| row.rank.is_some()), "{why:?}");
     assert_eq!(why.nodes[1].refused.as_deref(), Some("constraint node.labels.zone in z1, z9; it has z0"));
-    assert!(ask::explain(view, "web.7").expect_err("no such replica").contains("no replica web.7"));
-    assert!(ask::explain(view, "web").expect_err("no replica").contains("web is a service"));
+    assert!(ask::explain(view, "web.7").expect_err("no such replica").to_string().contains("no replica web.7"));
+    assert!(ask::explain(view, "web").expect_err("no replica").to_string().contains("web is a service"));
     let label = |value: &str| [Change::Label { node: "n1".into(), label: "zone".into(), value: value.into() }];
     let gone = ask::suppose(view, &[], &label("z5")).expect("an answer");
     assert_eq!((gone.moves, gone.unplaceable), (0, 1));

@@ -260,7 +260,7 @@ fn a_later_deploy_settles_what_it_writes_and_a_stale_choice_is_refused() {
     let register = named[0].1.clone();
     let id = flock.request(0, Request::Resolve { register, keep, ack: Ack::Default, timeout: TIMEOUT });
     let Reply::Problem(problem) = flock.reply(id) else { panic!("nobody chose among what is there now") };
-    assert!(problem.text.contains("dunlin conflicts"), "{problem}");
+    assert!(problem.to_string().contains("dunlin conflicts"), "{problem}");
 }
 
 /// That is not on disk yet when one of the versions before it is chosen.

@@ -21,6 +21,7 @@ mod placing;
 mod ports;
 mod races;
 mod readiness;
+mod reason_codes;
 mod removal;
 mod replacing;
 mod restarts;
@@ -54,7 +55,7 @@ fn written(reply: &Reply) -> &dunlin_core::contract::Written {
 
 fn refused(reply: &Reply) -> (ProblemKind, String) {
     match reply {
-        Reply::Problem(problem) => (problem.kind, problem.text.clone()),
+        Reply::Problem(problem) => (problem.kind(), problem.to_string()),
         other => panic!("{other:?}"),
     }
 }

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::{due, index_of, refused_lately, scene, untaken};
 use crate::allocation::learn::{first, learns};
+use crate::contract::{Problem, ServiceProblem};
 use crate::engine::Node;
 use crate::placement::preempt::price;
 use crate::placement::rank::{rank, replica_hash};
@@ -90,7 +91,7 @@ pub struct CandidateRow {
 ///
 /// # Errors
 /// What is wrong with the name.
-pub fn explain(view: &View, text: &str) -> Result<Explained, String> {
+pub fn explain(view: &View, text: &str) -> Result<Explained, Problem> {
     let (replica, force) = named(view, text)?;
     let standing = |(node, _, alloc): &(NodeId, AllocId, &dunlin_gossip::model::Allocation)| {
         alloc.phase.is_live() && view.stands(*node)
@@ -152,7 +153,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, String> {
         revision: force.revision.to_string(),
         priority: spec.priority,
         asks: asks(&force, &replica.service.stack, learnt(view, &replica, spec)),
-        waits: dependency::waits(view, &replica.service),
+        waits: dependency::waits(view, &replica.service).map(|why| why.to_string()),
         on: claims.iter().map(|(_, node, _)| node_name(view, *node)).collect(),
         taken: claims.first().and_then(|(_, node, id)| taken(view, *node, *id)),
         k: crate::placement::K,
@@ -164,7 +165,7 @@ pub fn explain(view: &View, text: &str) -> Result<Explained, String> {
 ///
 /// # Errors
 /// What is wrong with the name.
-pub fn explain_at(node: &Node, text: &str) -> Result<Explained, String> {
+pub fn explain_at(node: &Node, text: &str) -> Result<Explained, Problem> {
     let mut found = explain(node.view(), text)?;
     let (_, force) = named(node.view(), text)?;
     if found.on.is_empty() && found.waits.is_none() && force.service.spec.prefer == Prefer::Majority {
@@ -275,25 +276,22 @@ fn asks(force: &InForce, stack: &StackName, learnt: Option<Resources>) -> Vec<St
 }
 
 /// There is nothing of that name to explain, which a cron service may well have none of.
-fn no_replica(view: &View, text: &str) -> String {
+fn no_replica(view: &View, text: &str) -> ServiceProblem {
     let is_meant = |key: &ServiceKey| key.service.as_str() == text || key.to_string() == text;
     let meant = view.services().iter().find(|(key, force)| is_meant(key) && force.service.mode.cron().is_some());
     match meant.and_then(|(key, force)| Some((key, force.service.mode.cron()?))) {
-        Some((key, cron)) => {
-            let (calendar, zone) = (cron.calendar, cron.zone);
-            alloc::format!(
-                "{key} is run at '{calendar}' {zone}, and no run waits for a node; `dunlin services` tells the next and the last ones"
-            )
-        }
-        None if view.services().keys().any(is_meant) => {
-            alloc::format!("{text} is a service, and each replica has its own place; `dunlin ps {text}` lists them")
-        }
-        None => alloc::format!("there is no replica {text}; `dunlin ps` lists them, as in shop/web.1"),
+        Some((key, cron)) => ServiceProblem::NoRunWaits {
+            key: key.clone(),
+            calendar: cron.calendar.to_string(),
+            zone: cron.zone.to_string(),
+        },
+        None if view.services().keys().any(is_meant) => ServiceProblem::IsAService { text: text.into() },
+        None => ServiceProblem::NoSuchReplica { text: text.into() },
     }
 }
 
 /// The replica that is meant, whether it runs or waits.
-fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), String> {
+fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), ServiceProblem> {
     let means = |replica: &ReplicaKey| {
         let full = replica_text(view, replica);
         full == text || full.split_once('/').is_some_and(|(_, rest)| rest == text)
@@ -313,7 +311,7 @@ fn named(view: &View, text: &str) -> Result<(ReplicaKey, InForce), String> {
         [] => Err(no_replica(view, text)),
         many => {
             let names: Vec<String> = many.iter().map(|(replica, _)| replica.to_string()).collect();
-            Err(alloc::format!("{text} could be {}; write the stack as well", names.join(" or ")))
+            Err(ServiceProblem::AmbiguousReplica { text: text.into(), matches: names })
         }
     }
 }

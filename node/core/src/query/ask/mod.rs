@@ -21,6 +21,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use explain::{CandidateRow, Explained, Taken, explain, explain_at};
+pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
 pub use whatif::{Change, Supposed, suppose};
 

@@ -1,7 +1,7 @@
 //! Where a file's replicas would go, were it deployed now.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hash::hash64;
@@ -17,6 +17,8 @@ use serde::Serialize;
 
 use super::turns::{Rolling, one_by_one, replaced};
 use super::{Headroom, Move, Seeking, headroom, outvoted, placed, refusals, scene, untaken, waiting};
+use crate::contract::Problem;
+use crate::network;
 use crate::nodes::drain::at_a_time;
 use crate::placement::ordered_off;
 use crate::placement::preempt::Preemption;
@@ -53,8 +55,14 @@ pub fn plan(
     stack: &StackName,
     services: &BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, RolloutPolicy>,
-) -> Result<Planned, String> {
-    let mut warnings = validate::check(stack, services, &view.candidates())?;
+) -> Result<Planned, Problem> {
+    validate::check(stack, services)?;
+    let (nodes, mut warnings) = (view.candidates(), Vec::new());
+    for (name, service) in services {
+        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
+        warnings.extend(validate::warnings(&key, service, &nodes));
+    }
+    warnings.extend(network::warnings::missing_on(stack, services, &nodes));
     warnings.extend(validate::rollouts(stack, services, policies)?);
     let mut after = view.clone();
     let old: Vec<ServiceKey> = view.services_of(stack).map(|(key, _)| key.clone()).collect();
@@ -95,9 +103,32 @@ pub fn plan(
     let waiting = changes.iter().filter(|change| change.lacks_place()).count();
     warnings.extend(homeless(&changes, stack, services));
     warnings.extend(ports::warnings(view, stack, services, &changes));
+    warnings.extend(ports::closed_warning(view, stack, services, &changes));
     let keys = services.keys().map(|name| ServiceKey { stack: stack.clone(), service: name.clone() });
     warnings.extend(keys.filter_map(|key| paused(view, &key)));
     Ok(Planned { keep, waiting, headroom: headroom(&candidates, &ground), changes, warnings })
+}
+
+/// Checks a stack to which the service `key` was added, and returns only the warnings about that service.
+pub(crate) fn warnings_of(
+    view: &View,
+    voters: &[NodeId],
+    key: &ServiceKey,
+    services: &BTreeMap<ServiceName, Service>,
+) -> Result<Vec<String>, Problem> {
+    let mut changes = plan(view, voters, &key.stack, services, &BTreeMap::new())?.changes;
+    let Some(service) = services.get(&key.service) else { return Ok(Vec::new()) };
+    let (name, only) = (key.to_string(), BTreeMap::from([(key.service.clone(), service.clone())]));
+    changes.retain(|change| service_of(change) == name);
+    let mut warnings = validate::warnings(key, service, &view.candidates());
+    warnings.extend(homeless(&changes, &key.stack, &only));
+    warnings.extend(ports::warnings(view, &key.stack, &only, &changes));
+    Ok(warnings)
+}
+
+/// The `stack/service` of a move's replica.
+fn service_of(change: &Move) -> &str {
+    change.replica.rsplit_once('.').map_or(change.replica.as_str(), |(service, _)| service)
 }
 
 /// What becomes of the claims that there are.
@@ -192,8 +223,7 @@ const NEVER: Hlc = Hlc(u64::MAX);
 fn homeless(changes: &[Move], stack: &StackName, services: &BTreeMap<ServiceName, Service>) -> Vec<String> {
     let mut counts: BTreeMap<(&str, &str), (usize, &Move)> = BTreeMap::new();
     for change in changes.iter().filter(|change| change.lacks_place()) {
-        let service = change.replica.rsplit_once('.').map_or(change.replica.as_str(), |(service, _)| service);
-        counts.entry((service, change.action)).or_insert((0, change)).0 += 1;
+        counts.entry((service_of(change), change.action)).or_insert((0, change)).0 += 1;
     }
     let line = |((service, action), (count, first)): ((&str, &str), (usize, &Move))| {
         let own = service.split_once('/').filter(|(of, _)| *of == stack.as_str());

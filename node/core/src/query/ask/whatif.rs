@@ -20,6 +20,7 @@ use super::{
     Headroom, Move, Seeking, has_majority, headroom, keep_old, outvoted, placed, refusals, scene, untaken, waiting,
 };
 use crate::claims::rebalance::shares;
+use crate::contract::{Problem, RequestProblem};
 use crate::dns_names;
 use crate::nodes::drain::at_a_time;
 use crate::placement::preempt::Preemption;
@@ -79,7 +80,7 @@ pub struct Supposed {
 ///
 /// # Errors
 /// What is wrong with a change.
-pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, String> {
+pub fn suppose(view: &View, voters: &[NodeId], changes: &[Change]) -> Result<Supposed, Problem> {
     let mut after = view.clone();
     let (mut gone, mut drained, mut came) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for change in changes {
@@ -254,10 +255,9 @@ fn end_leaving(after: &mut View) -> Vec<Claimed> {
 }
 
 /// The nodes that `node=a,b` or `LABEL=value,...` names; at least one.
-fn selected(view: &View, which: &str) -> Result<Vec<NodeId>, String> {
-    let (label, values) = which
-        .split_once('=')
-        .ok_or_else(|| alloc::format!("{which} names no nodes; write node=a,b or zone=z or another label"))?;
+fn selected(view: &View, which: &str) -> Result<Vec<NodeId>, RequestProblem> {
+    let (label, values) =
+        which.split_once('=').ok_or_else(|| RequestProblem::InvalidSelector { text: which.into() })?;
     let mut found = Vec::new();
     for value in values.split(',').map(str::trim) {
         if label == "node" {
@@ -271,13 +271,13 @@ fn selected(view: &View, which: &str) -> Result<Vec<NodeId>, String> {
         });
         found.extend(has.map(|(node, _)| *node));
         if found.len() == before {
-            return Err(alloc::format!("no node has the label {label}={value}; `dunlin nodes --json` shows labels"));
+            return Err(RequestProblem::UnknownLabel { label: label.into(), value: value.into() });
         }
     }
     Ok(found)
 }
 
-fn node_named(view: &View, text: &str) -> Result<NodeId, String> {
+fn node_named(view: &View, text: &str) -> Result<NodeId, RequestProblem> {
     let means = |(id, known): &(&NodeId, &crate::view::Known)| {
         known.state != Some(MemberState::Left)
             && (id.to_string() == text || known.header.as_ref().is_some_and(|h| h.name.as_str() == text))
@@ -289,27 +289,27 @@ fn node_named(view: &View, text: &str) -> Result<NodeId, String> {
     }
     match found.as_slice() {
         [one] => Ok(*one),
-        [] => Err(alloc::format!("there is no node {text}; `dunlin nodes` lists them")),
-        [_, _, ..] => Err(alloc::format!("{text} is the name of several nodes; write the id")),
+        [] => Err(RequestProblem::UnknownNode { text: text.into() }),
+        [_, _, ..] => Err(RequestProblem::DuplicateNodeName { text: text.into() }),
     }
 }
 
 /// New nodes have names and ids that follow from the node that they are like and from how many came `before`, so that every
 /// node answers the same.
-fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<NodeId>, String> {
+fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<NodeId>, RequestProblem> {
     let before = u32::try_from(before).unwrap_or(MAX_NEW);
     let all = before.saturating_add(count);
     if count == 0 || all > MAX_NEW {
-        return Err(alloc::format!("{count} new nodes like {like}; suppose 1 to {MAX_NEW} in all"));
+        return Err(RequestProblem::NodeCountOutOfRange { count, like: like.into(), limit: MAX_NEW });
     }
     let model = node_named(after, like)?;
     let header = after.nodes().get(&model).and_then(|known| known.header.clone());
-    let header = header.ok_or_else(|| alloc::format!("what node {like} has is not known here yet; ask again"))?;
+    let header = header.ok_or_else(|| RequestProblem::ResourcesUnknown { node: like.into() })?;
     let mut came = Vec::new();
     for n in before + 1..=all {
         let text = alloc::format!("new-{n}");
         let mut header = (*header).clone();
-        header.name = NodeName::new(&text).map_err(|e| e.to_string())?;
+        header.name = NodeName::new(&text).map_err(|e| RequestProblem::InvalidName { error: e.to_string() })?;
         let seed = hash64(&model.0);
         let id = (u128::from(mix(seed, u64::from(n))) << 64) | u128::from(mix(seed, u64::from(n) + (1 << 32)));
         let id = NodeId(id.to_be_bytes());
@@ -321,12 +321,12 @@ fn add(after: &mut View, like: &str, count: u32, before: usize) -> Result<Vec<No
 }
 
 /// Of one node, or of all that `zone=z` names.
-fn set_labels(after: &mut View, which: &str, label: &str, value: &str) -> Result<(), String> {
+fn set_labels(after: &mut View, which: &str, label: &str, value: &str) -> Result<(), RequestProblem> {
     let nodes = if which.contains('=') { selected(after, which)? } else { Vec::from([node_named(after, which)?]) };
     nodes.into_iter().try_for_each(|node| set_label(after, node, label, value))
 }
 
-fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(), String> {
+fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(), RequestProblem> {
     let orders = after.orders_of(id);
     if orders.labels.contains_key(label) {
         // An operator's label stands over the agent's, which shows again without it.
@@ -340,7 +340,7 @@ fn set_label(after: &mut View, id: NodeId, label: &str, value: &str) -> Result<(
         return Ok(());
     }
     let header = after.nodes().get(&id).and_then(|known| known.header.clone());
-    let mut header = (*header.ok_or_else(|| alloc::format!("the labels of {id} are not known here yet"))?).clone();
+    let mut header = (*header.ok_or_else(|| RequestProblem::LabelsUnknown { node: id.to_string() })?).clone();
     if value.is_empty() {
         header.labels.remove(label);
     } else {

@@ -1,0 +1,103 @@
+//! Problems of the agent that was asked. The same request may work later, or on another node.
+
+use alloc::string::String;
+
+use dunlin_gossip::engine::WriteError;
+
+use super::table::problems;
+
+problems! {
+    /// The agent cannot serve the request now.
+    pub enum AgentProblem {
+        /// The agent has not caught up with the cluster yet.
+        "starting" (Unavailable) {
+            Starting => error("this node does not know yet what there is") remedy("ask again in some seconds"),
+        }
+        /// The agent is stopping.
+        "stopping" (Unavailable) {
+            Stopping => error("the agent is stopping") remedy("ask another node"),
+            Failed { cause: String } => error("{cause}"),
+        }
+        /// The node is leaving the cluster.
+        "leaving" (Unavailable) {
+            Leaving => error("this node is leaving the cluster") remedy("ask another node"),
+            WriteWhileLeaving { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
+        }
+        /// The node's disk failed.
+        "disk-failed" (Unavailable) {
+            DiskFailed => error("this node's disk failed") remedy("ask another node"),
+            WriteToFailedDisk { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
+        }
+        /// The node's clock differs too much from its peers' clocks.
+        "clock-off" (Unavailable) {
+            ClockOff { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
+        }
+        /// The write has too many records, or a record that is too large.
+        "write-too-large" (Unavailable) {
+            WriteTooLarge { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
+        }
+        /// The node has reached its write rate.
+        "too-many-writes" (TooMany) {
+            TooManyWrites { error: WriteError } => error("{}", error.cause()) remedy("{}", error.remedy()),
+        }
+        /// Too many clients follow logs or events, or run commands.
+        "too-many-streams" (TooMany) {
+            TooManyStreams { limit: usize } =>
+                error("{limit} clients follow logs or events, or run commands, here already")
+                remedy("end some, or ask another node"),
+        }
+        /// Too many requests wait on the node.
+        "busy" (Unavailable) {
+            Busy => error("too many requests wait on this node") remedy("try again, or another"),
+        }
+        /// The disk did not confirm the write in time. The write may still take effect.
+        "unconfirmed" (TimedOut) {
+            WriteUnconfirmed =>
+                error("the disk did not confirm the write in time, but may do so yet")
+                remedy("look what is in force before you ask for it again"),
+            AdmissionUnconfirmed => error("the disk did not confirm the admission in time"),
+        }
+        /// The write that `at_least` names did not reach the node in time.
+        "not-replicated" (TimedOut) {
+            NotReplicated => error("the write has not reached this node in time"),
+        }
+        /// A newer version of dunlin wrote the record, and this one would damage it.
+        "newer-version" (Unavailable) {
+            NewerFields { record: String, version: String, newer: Option<(String, String)> } =>
+                error("{record} was written by a newer dunlin and has fields that this node's version ({version}) \
+                    does not know and would drop")
+                remedy("{}, or deploy the stack's whole file, which replaces them", who_to_ask(newer.as_ref())),
+            NewerRecord => error("a newer version of dunlin wrote this") remedy("settle it there"),
+        }
+        /// The node that has to do the work did not answer, or could not do it.
+        "relay-failed" (Unavailable) {
+            RelayFailed { error: String } => error("{error}"),
+        }
+        /// The agent failed for a reason of its own.
+        "internal" (Unavailable) {
+            Internal { error: String } => error("{error}"),
+            UnexpectedReply => error("the agent has a fault") remedy("its log says more"),
+            Interrupted { error: String } => error("this ended half-way: {error}") remedy("ask for it again"),
+        }
+    }
+}
+
+impl From<WriteError> for AgentProblem {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::DiskFailed => Self::WriteToFailedDisk { error },
+            WriteError::TooMany { .. } | WriteError::TooLarge { .. } => Self::WriteTooLarge { error },
+            WriteError::ClockOff { .. } => Self::ClockOff { error },
+            WriteError::TooFast { .. } => Self::TooManyWrites { error },
+            WriteError::Leaving => Self::WriteWhileLeaving { error },
+        }
+    }
+}
+
+/// Names the node with the newer version, given its name and version.
+fn who_to_ask(newer: Option<&(String, String)>) -> String {
+    match newer {
+        Some((name, version)) => alloc::format!("ask node {name}, which runs dunlin {version}"),
+        None => "no node that runs here knows them: upgrade one".into(),
+    }
+}

@@ -1,0 +1,88 @@
+//! Problems with one service: scaling, restarts, rollouts and its replicas.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use dunlin_gossip::model::{AllocId, RevisionId, ServiceKey};
+
+use super::table::problems;
+
+problems! {
+    /// A request about a service, its rollout or a replica fails.
+    pub enum ServiceProblem {
+        /// The service does not exist.
+        "no-such-service" (NotFound) {
+            NoSuchService { name: String } =>
+                error("there is no service {name}") remedy("`dunlin services` lists them"),
+        }
+        /// The request names no service.
+        "no-service-named" (BadRequest) {
+            NoneNamed => error("no service is named") remedy("dunlin services lists them"),
+            IsAReplica { text: String, key: ServiceKey } =>
+                error("{text} is one replica, and they start anew together") remedy("dunlin restart {key}"),
+        }
+        /// The stack has a service of this name already.
+        "service-exists" (BadRequest) {
+            Exists { key: ServiceKey } =>
+                error("there is a service {key} already") remedy("name it otherwise, or remove that one first"),
+        }
+        /// The service's mode does not allow this.
+        "wrong-mode" (BadRequest) {
+            ScalesGlobal { key: ServiceKey } =>
+                error("{key} is global: it runs once on each node and cannot be scaled"),
+            RestartsCron { key: ServiceKey } =>
+                error("{key} has nothing to start anew: its runs begin by their schedule"),
+        }
+        /// The rollout is paused already.
+        "already-paused" (BadRequest) {
+            AlreadyPaused => error("it is paused already") remedy("dunlin rollout resume"),
+        }
+        /// The rollout is neither paused nor failed.
+        "not-paused" (BadRequest) {
+            NotPaused => error("it is neither paused nor failed") remedy("dunlin rollout status"),
+        }
+        /// No canaries wait to be promoted.
+        "no-canaries" (BadRequest) {
+            NoCanaries => error("no canaries wait to be promoted") remedy("dunlin rollout status"),
+        }
+        /// The service has only one revision.
+        "no-earlier-revision" (BadRequest) {
+            NoEarlierRevision { key: ServiceKey } =>
+                error("{key} has no revision to go back to") remedy("it was deployed once only"),
+        }
+        /// The service is at this revision already.
+        "already-at-revision" (BadRequest) {
+            AlreadyAtRevision { key: ServiceKey, revision: RevisionId } =>
+                error("{key} is at revision {revision} already"),
+        }
+        /// The revision does not exist or is no longer kept.
+        "no-such-revision" (NotFound) {
+            NoSuchRevision { key: ServiceKey, text: String } =>
+                error("{key} has no revision {text}") remedy("`dunlin rollout history {key}` lists them"),
+            RevisionNotKept { key: ServiceKey, revision: RevisionId } =>
+                error("revision {revision} of {key} is not kept")
+                remedy("`dunlin rollout history {key}` lists what is"),
+        }
+        /// The name matches no replica, or several.
+        "no-such-replica" (NotFound) {
+            NoSuchReplica { text: String } =>
+                error("there is no replica {text}") remedy("`dunlin ps` lists them, as in shop/web.1"),
+            NothingRuns { text: String } =>
+                error("nothing runs that is called {text}") remedy("`dunlin ps` lists what runs"),
+            IsAService { text: String } =>
+                error("{text} is a service, and each replica has its own place")
+                remedy("`dunlin ps {text}` lists them"),
+            NoRunWaits { key: ServiceKey, calendar: String, zone: String } =>
+                error("{key} is run at '{calendar}' {zone}, and no run waits for a node")
+                remedy("`dunlin services` tells the next and the last ones"),
+            AmbiguousReplica { text: String, matches: Vec<String> } =>
+                error("{text} could be {}", matches.join(" or ")) remedy("write the stack as well"),
+        }
+        /// The node knows no such allocation.
+        "no-such-allocation" (NotFound) {
+            UnknownAllocation { id: AllocId } =>
+                error("this node knows no allocation {id}") remedy("ask the node that ran it"),
+            AllocationGone { id: AllocId } => error("there is no allocation {id} any more") remedy("dunlin ps"),
+        }
+    }
+}

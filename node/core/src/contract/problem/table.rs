@@ -1,0 +1,124 @@
+//! The macro that declares a table of problems, and the types of its columns.
+
+use alloc::string::String;
+use core::fmt;
+
+/// The class of a problem, which decides the HTTP status and the exit code.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProblemKind {
+    /// The request itself is wrong.
+    BadRequest,
+    /// The request names something that does not exist.
+    NotFound,
+    /// The path exists, but does not take the request's method.
+    MethodNotAllowed,
+    /// The request is not allowed, as with an expired token.
+    Denied,
+    /// A limit is reached, such as a token's uses or a node's write rate.
+    TooMany,
+    /// The node cannot serve the request now, for example because its disk failed.
+    Unavailable,
+    /// The request's time ran out.
+    TimedOut,
+}
+
+impl ProblemKind {
+    /// The stable name, which JSON shows as `kind`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::BadRequest => "bad-request",
+            Self::NotFound => "not-found",
+            Self::MethodNotAllowed => "method-not-allowed",
+            Self::Denied => "denied",
+            Self::TooMany => "too-many",
+            Self::Unavailable => "unavailable",
+            Self::TimedOut => "timed-out",
+        }
+    }
+}
+
+/// A stable code of problems.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProblemCode {
+    /// The code, which JSON shows as `reason`.
+    pub code: &'static str,
+    /// The kind of all problems with this code.
+    pub kind: ProblemKind,
+    /// The meaning, as the reference page states it.
+    pub meaning: &'static str,
+}
+
+/// The texts of a problem. It displays as `error; remedy`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Message {
+    /// What is wrong.
+    pub error: String,
+    /// What to do about it. Empty if the error says it all.
+    pub remedy: String,
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.error)?;
+        if self.remedy.is_empty() { Ok(()) } else { write!(f, "; {}", self.remedy) }
+    }
+}
+
+/// Declares an enum of problems, in groups that share a code:
+///
+/// ```text
+/// /// The meaning of the code, in one line.
+/// "code" (Kind) {
+///     Variant { field: Type } => error("format {field}") remedy("optional format"),
+/// }
+/// ```
+macro_rules! problems {
+    (
+        $(#[$meta:meta])*
+        pub enum $name:ident {$(
+            #[doc = $meaning:literal]
+            $code:literal ($kind:ident) {$(
+                $variant:ident $({ $($field:ident: $type:ty),+ })?
+                    => error($($error:tt)+) $(remedy($($remedy:tt)+))?,
+            )+}
+        )+}
+    ) => {
+        $(#[$meta])*
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        pub enum $name {$($(
+            #[doc = $meaning]
+            $variant $({ $(#[doc = concat!("The `", stringify!($field), "`.")] $field: $type),+ })?,
+        )+)+}
+
+        const _: () = {
+            use $crate::contract::problem::table::{Message, ProblemCode, ProblemKind};
+
+            impl $name {
+                pub(super) const CODES: &[ProblemCode] =
+                    &[$(ProblemCode { code: $code, kind: ProblemKind::$kind, meaning: $meaning }),+];
+
+                pub(super) const fn entry(&self) -> ProblemCode {
+                    match self {$(
+                        $(Self::$variant { .. })|+ => {
+                            ProblemCode { code: $code, kind: ProblemKind::$kind, meaning: $meaning }
+                        }
+                    )+}
+                }
+
+                pub(super) fn message(&self) -> Message {
+                    match self {$($(
+                        Self::$variant $({ $($field),+ })? => Message {
+                            error: alloc::format!($($error)+),
+                            remedy: problems!(@optional $($($remedy)+)?),
+                        },
+                    )+)+}
+                }
+            }
+        };
+    };
+    (@optional) => { alloc::string::String::new() };
+    (@optional $($format:tt)+) => { alloc::format!($($format)+) };
+}
+
+pub(super) use problems;

@@ -1,0 +1,43 @@
+//! Problems with join tokens.
+
+use alloc::string::String;
+
+use super::table::problems;
+
+problems! {
+    /// A token cannot be created, used or removed.
+    pub enum TokenProblem {
+        /// The lifetime, label or number of uses is not allowed.
+        "invalid-token-request" (BadRequest) {
+            NoUses => error("a token for no use lets nobody in") remedy("give at least 1"),
+            LimitedForTooLong =>
+                error("a token with a limit of uses is good for 720 hours at most")
+                remedy("give fewer hours, or no limit"),
+            InvalidLifetimeOrLabel => error("a token needs a lifetime above 0 s and a label of at most 200 bytes"),
+        }
+        /// The token does not exist.
+        "no-such-token" (NotFound) {
+            NoSuchToken { names: String } => error("there is no token {names}"),
+        }
+        /// The token is unknown, was removed or has a wrong secret.
+        "token-rejected" (Denied) {
+            Unknown => error("the token is unknown here or was removed") remedy("make one with `dunlin token create`"),
+            WrongSecret => error("the token's secret is wrong") remedy("copy the whole token"),
+            RemovedMeanwhile => error("the token was removed meanwhile"),
+        }
+        /// The token has expired.
+        "token-expired" (Denied) {
+            Expired => error("the token has expired") remedy("make one with `dunlin token create`"),
+        }
+        /// The token has admitted as many nodes as it may.
+        "token-used-up" (TooMany) {
+            UsedUp { limit: u32 } =>
+                error("the token may be used {}, and was", times(*limit))
+                remedy("make one with `dunlin token create` on any member"),
+        }
+    }
+}
+
+fn times(count: u32) -> String {
+    if count == 1 { "once".into() } else { alloc::format!("{count} times") }
+}
