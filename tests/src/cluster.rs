@@ -286,6 +286,8 @@ impl Cluster {
         if n > 0 && !self.token.is_empty() {
             command.args(["--join", &seed]).env("DUNLIN_TOKEN", &self.token);
         }
+        // These hosts share one container engine. `hosts` is the harness for the service network.
+        command.env("DUNLIN_NETWORK", "off");
         command.args(&self.options).envs(environment.iter().copied());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         node.agent = Some(command.spawn().expect("an agent"));

@@ -3,6 +3,7 @@
 pub mod ask;
 pub mod cluster;
 pub mod env;
+pub mod hosts;
 pub mod netns;
 pub mod parity;
 pub mod web;

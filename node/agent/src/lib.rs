@@ -4,16 +4,18 @@
 //! drivers, the name server and the API, each of which speaks with the loop through one bounded channel. The agent
 //! decides nothing about placement, membership or names: it carries inputs to the core and does what the core puts out.
 //!
-//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`], `status`.
+//! Reading order: [`settings`], [`identity`], `start`, `run`, [`disk`], [`api`], [`driver`], [`keeper`], [`dns`], [`network`], `status`.
 
 pub mod api;
 pub mod disk;
 pub mod dns;
 pub mod driver;
+mod error;
 pub mod host;
 pub mod identity;
 mod images;
 pub mod keeper;
+pub mod network;
 mod run;
 pub mod settings;
 mod shutdown;
@@ -22,5 +24,6 @@ mod status;
 pub mod storage;
 mod watchdog;
 
+pub use error::AgentError;
 pub use shutdown::{ShutdownError, stop_processes};
-pub use start::{AgentError, run};
+pub use start::run;

@@ -4,9 +4,10 @@
 //! touches it. A turn never waits for a disk, a peer or a process. Each turn is timed, and slow ones are logged with what
 //! caused them, since a node that thinks too long looks dead to its peers.
 
+mod sources;
+
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -21,14 +22,14 @@ use dunlin_core::{Node, query};
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};
 use dunlin_gossip::model::Asker;
-use dunlin_net::{Handed, Net, NetEvent};
-use futures_util::FutureExt as _;
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
+use dunlin_net::{Net, NetEvent};
+use tokio::sync::oneshot;
+
+use sources::Wake;
+pub(crate) use sources::{Asked, Sources};
 
 use crate::api::call::Call;
-use crate::api::queue::{CallQueue, answer_listing};
+use crate::api::queue::answer_listing;
 use crate::api::read;
 use crate::api::relay;
 use crate::disk::{Disk, Progress};
@@ -38,42 +39,13 @@ use crate::host::clock;
 use crate::identity::certificates::Custody;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::seeds;
+use crate::network::{Network, Report};
 use crate::status::counters::Watch;
 use crate::status::events::EventLog;
 use crate::watchdog::Pulse;
 
 /// A turn that takes longer is logged.
 const SLOW_TURN: Duration = Duration::from_millis(100);
-
-/// Its thread always says why it ends; if it does not, what is new would be kept nowhere without anybody noticing.
-const DISK_GONE: &str =
-    "the thread that writes to the disk has ended; start the agent again, and report this with the log";
-
-/// What woke the loop.
-enum Wake {
-    Net(NetEvent),
-    Driver(DriverEvent),
-    Api(Call),
-    Disk(Progress),
-    Deadline,
-    Custody,
-    Handed(Handed),
-    Signal(&'static str),
-}
-
-impl Wake {
-    const fn what(&self) -> &'static str {
-        match self {
-            Self::Net(_) => "the network",
-            Self::Driver(_) => "a driver",
-            Self::Api(_) => "the API",
-            Self::Disk(_) => "the disk",
-            Self::Deadline => "a deadline",
-            Self::Custody | Self::Handed(_) => "certificates",
-            Self::Signal(_) => "a signal",
-        }
-    }
-}
 
 /// Why the loop ended.
 #[derive(Debug)]
@@ -101,42 +73,6 @@ enum Pending {
     Newcomer(Box<Newcomer>),
 }
 
-/// What the loop listens to.
-pub(crate) struct Sources {
-    pub(crate) net: mpsc::Receiver<NetEvent>,
-    pub(crate) drivers: mpsc::Receiver<DriverEvent>,
-    pub(crate) calls: CallQueue,
-    pub(crate) disk: watch::Receiver<Progress>,
-    pub(crate) handed: mpsc::Receiver<Handed>,
-    /// When certificates are looked at next.
-    pub(crate) custody_at: Instant,
-}
-
-/// The signals by which somebody asks the agent to stop.
-pub(crate) struct Asked {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Asked {
-    pub(crate) fn listen() -> io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
-    }
-
-    /// Comes back when one has come, with its name.
-    pub(crate) async fn heard(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-
-    /// The same of one that has come while nobody listened.
-    pub(crate) fn heard_meanwhile(&mut self) -> Option<&'static str> {
-        self.heard().now_or_never()
-    }
-}
-
 /// The loop's own: the core, and everything that carries out what it says.
 pub(crate) struct Agent {
     pub(crate) me: NodeId,
@@ -146,6 +82,7 @@ pub(crate) struct Agent {
     pub(crate) disk: Disk,
     pub(crate) drivers: Arc<Drivers>,
     pub(crate) names: Names,
+    pub(crate) network: Network,
     pub(crate) events: EventLog,
     pub(crate) watch: Watch,
     pulse: Arc<Pulse>,
@@ -165,13 +102,17 @@ pub(crate) struct Parts {
     pub(crate) disk: Disk,
     pub(crate) drivers: Drivers,
     pub(crate) names: Names,
+    pub(crate) network: Network,
     pub(crate) pulse: Arc<Pulse>,
     pub(crate) at_hand: AtHand,
 }
 
 impl Agent {
     pub(crate) fn new(parts: Parts, node: Node, first: Outputs) -> Self {
-        let Parts { me, custody, net, disk, drivers, names, pulse, at_hand } = parts;
+        let Parts { me, custody, net, disk, drivers, names, network, pulse, at_hand } = parts;
+        if network.header().is_some() {
+            names.expect_network();
+        }
         let mut agent = Self {
             me,
             custody,
@@ -180,6 +121,7 @@ impl Agent {
             disk,
             drivers: Arc::new(drivers),
             names,
+            network,
             events: EventLog::new(),
             watch: Watch::new(clock::wall()),
             pulse,
@@ -212,7 +154,8 @@ impl Agent {
             if let Some(end) = self.end.take() {
                 return end;
             }
-            let deadline = [self.node.next_deadline(), self.names.next()].into_iter().flatten().min();
+            let deadlines = [self.node.next_deadline(), self.names.next(), self.network.next_deadline(&self.node)];
+            let deadline = deadlines.into_iter().flatten().min();
             let wake = sources.next(asked, deadline, self.custody.pause()).await;
             let (what, began) = (wake.what(), clock::now());
             let is_call = matches!(wake, Wake::Api(_));
@@ -224,6 +167,10 @@ impl Agent {
             self.turn(wake);
             if self.is_poisoned() {
                 continue;
+            }
+            // Before the names: a server that knows the zone and no map would give containers the hosts' addresses.
+            if let Some(map) = self.network.publish(&self.node) {
+                self.names.set_network(map);
             }
             self.names.publish(self.node.has_come_up());
             self.names.measure(began, || self.net.ways().rtt);
@@ -249,6 +196,7 @@ impl Agent {
                 }
                 self.handle(Input::Driver(event));
             }
+            Wake::Network(report) => self.on_network(report),
             Wake::Api(call) => self.on_call(call),
             Wake::Disk(progress) => self.on_disk(progress),
             Wake::Deadline => self.handle(Input::Deadline),
@@ -295,6 +243,17 @@ impl Agent {
             }
         };
         self.handle(Input::Gossip(input));
+    }
+
+    pub(crate) fn on_network(&mut self, report: Report) {
+        match report {
+            Report::Routes(routes) => self.handle(Input::Routes(Box::new(routes))),
+            Report::Event(event) => self.tell(event),
+            Report::Crashed => {
+                let why = "the service network's worker has panicked; start the agent again, and report this";
+                self.end = Some(End::Fatal(why.to_owned()));
+            }
+        }
     }
 
     fn on_disk(&mut self, progress: Progress) {
@@ -412,7 +371,7 @@ impl Agent {
             Output::Reply(id, reply) => self.on_reply(id, reply),
             Output::Driver(command) => self.drivers.command(command),
             Output::Names(change) => self.names.change(*change),
-            Output::NetworkChanged => {}
+            Output::NetworkChanged => self.network.mark_stale(),
             Output::Event(event) => self.log(&event),
         }
     }
@@ -456,74 +415,5 @@ pub(crate) fn poison(at_hand: &AtHand, panic: Box<dyn Any + Send>) -> (u64, Stri
     match at_hand.last() {
         Some(record) => (record, why),
         None => resume_unwind(panic),
-    }
-}
-
-impl Sources {
-    async fn next(
-        &mut self,
-        asked: &mut Asked,
-        deadline: Option<dunlin_gossip::time::Instant>,
-        pause: Duration,
-    ) -> Wake {
-        let deadline = async {
-            match deadline {
-                Some(at) => tokio::time::sleep(at.since(clock::now())).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            Some(event) = self.net.recv() => Wake::Net(event),
-            Some(event) = self.drivers.recv() => Wake::Driver(event),
-            Some(call) = self.calls.next() => Wake::Api(call),
-            changed = self.disk.changed() => {
-                let mut progress = self.disk.borrow_and_update().clone();
-                if changed.is_err() {
-                    progress.failed.get_or_insert_with(|| DISK_GONE.into());
-                }
-                Wake::Disk(progress)
-            }
-            name = asked.heard() => Wake::Signal(name),
-            () = deadline => Wake::Deadline,
-            Some(handed) = self.handed.recv() => Wake::Handed(handed),
-            () = tokio::time::sleep_until(self.custody_at) => {
-                self.custody_at = Instant::now() + pause;
-                Wake::Custody
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_disk_that_is_silent_for_good_has_failed() {
-        let ((_net, net), (_drivers, drivers)) = (mpsc::channel(1), mpsc::channel(1));
-        let ((_door, calls), (_handed, handed)) = (crate::api::call::Door::new(), mpsc::channel(1));
-        let (report, disk) = watch::channel(Progress::default());
-        drop(report);
-        let hour = Duration::from_secs(3_600);
-        let mut sources = Sources { net, drivers, calls, disk, handed, custody_at: Instant::now() + hour };
-        // Others than the agent's own: who ends the tests does so by those.
-        let other = || signal(SignalKind::user_defined1()).unwrap();
-        let mut asked = Asked { terminate: other(), interrupt: other() };
-        let wake = tokio::time::timeout(Duration::from_secs(20), sources.next(&mut asked, None, hour)).await;
-        assert!(matches!(wake, Ok(Wake::Disk(Progress { failed: Some(_), .. }))));
-    }
-
-    #[tokio::test]
-    async fn who_asked_while_nobody_listened_is_heard_afterwards() {
-        let other = || signal(SignalKind::user_defined2()).unwrap();
-        let mut asked = Asked { terminate: other(), interrupt: other() };
-        assert_eq!(asked.heard_meanwhile(), None);
-        nix::sys::signal::raise(nix::sys::signal::Signal::SIGUSR2).unwrap();
-        let heard = async {
-            while asked.heard_meanwhile().is_none() {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), heard).await.expect("it has come");
     }
 }

@@ -12,6 +12,7 @@ use dunlin_gossip::model::{NodeName, Resources, Supply};
 use crate::dns::resolvers::WorkloadDns;
 use crate::driver::PublishOn;
 use crate::host::gpus::Gpu;
+use crate::network::NetworkSettings;
 
 /// The agent's port, UDP.
 pub const PORT: u16 = 7400;
@@ -66,7 +67,9 @@ pub struct Settings {
     pub ports: RangeInclusive<u16>,
     /// Where containers publish ports that name no address.
     pub publish_on: PublishOn,
-    /// The program that has the `keep` command (this one).
+    /// The service network.
+    pub network: NetworkSettings,
+    /// The program that has the `keep` and `tunnel` commands (this one).
     pub keeper: PathBuf,
 }
 
@@ -114,6 +117,7 @@ impl Settings {
             certificate_lifetime: dunlin_net::CERTIFICATE_LIFETIME,
             ports: 20_000..=20_100,
             publish_on: PublishOn::Auto,
+            network: NetworkSettings { mode: crate::network::NetworkMode::Off, port: crate::network::TUNNEL_PORT },
             rebalance: 0,
             keeper: "dunlin".into(),
         }

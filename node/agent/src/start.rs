@@ -14,30 +14,31 @@ use std::time::{Duration, Instant};
 use dunlin_core::Node;
 use dunlin_core::contract::{DriverEvent, NodeConfig, NodeEvent, Outputs};
 use dunlin_core::poison::AtHand;
-use dunlin_dns::DnsError;
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};
 use dunlin_gossip::model::{NodeHeader, NodeName, RosterEntry};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::wire::{Record, RecordId, WireVersion};
-use dunlin_net::{Asking, Net, NetConfig, NetError};
+use dunlin_net::{Asking, Net, NetConfig};
 use tokio::sync::mpsc;
 
+use crate::api::Api;
 use crate::api::call::Door;
 use crate::api::read;
-use crate::api::{Api, ApiError};
-use crate::disk::{self, Disk, DiskError, Loaded};
+use crate::disk::{self, Disk, Loaded};
 use crate::dns::Names;
 use crate::dns::resolvers::{self, Resolvers};
 use crate::driver::{Drivers, DriversConfig};
+use crate::error::AgentError;
 use crate::host::addresses;
 use crate::host::clock;
 use crate::identity::certificates::{self, Custody};
 use crate::identity::duplicate_node::{self, Overtaken, Whereabouts};
 use crate::identity::lock::{DataLock, LockError};
 use crate::identity::seeds;
-use crate::identity::setup::{self, Membership, SetupError};
+use crate::identity::setup::{self, Membership};
+use crate::network::{self, Network};
 use crate::run::{Agent, Asked, End, Parts, Sources, poison};
 use crate::settings::Settings;
 use crate::watchdog::{self, Pulse};
@@ -49,72 +50,6 @@ const NET_QUEUE: usize = 4_096;
 const DRIVER_QUEUE: usize = 1_024;
 /// For blocking work that is still under way at the end.
 const LAST_WORDS: Duration = Duration::from_millis(500);
-
-/// Why the agent does not run (any more). What it started runs on, unless the node was removed or runs elsewhere.
-#[derive(Debug, thiserror::Error)]
-pub enum AgentError {
-    /// The data directory.
-    #[error(transparent)]
-    Lock(#[from] LockError),
-    /// Who we are.
-    #[error(transparent)]
-    Setup(#[from] SetupError),
-    /// The state.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The port.
-    #[error(transparent)]
-    Net(#[from] NetError),
-    /// DNS.
-    #[error(transparent)]
-    Dns(#[from] DnsError),
-    /// The API's socket.
-    #[error(transparent)]
-    Api(#[from] ApiError),
-    /// Two addresses where one of each family is meant.
-    #[error(
-        "--second-address {second} is of the same family as {first}, where this node is reached: give one of IPv4 and one of IPv6"
-    )]
-    SameFamily {
-        /// As given.
-        second: IpAddr,
-        /// The other one.
-        first: IpAddr,
-    },
-    /// The system refuses something elementary.
-    #[error("the system refuses {what}: {source}")]
-    System {
-        /// What.
-        what: &'static str,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// Two agents run on copies of one data directory.
-    #[error("an agent with the keys of this node runs at {at}, so that {} is a copy of its data directory; stop that agent for good, or join this host as a node of its own with an empty --data-dir", .data.display())]
-    Clone {
-        /// Where the other one answers.
-        at: SocketAddr,
-        /// The data directory here.
-        data: std::path::PathBuf,
-    },
-    /// The same, told by what peers say alone.
-    #[error("peers heard of newer boots of this node again and again while this agent ran, so that {} is a copy of a data directory with which another agent runs, which cannot be reached from here; stop that agent for good, or join this host as a node of its own with an empty --data-dir", .data.display())]
-    Overtaken {
-        /// The data directory here.
-        data: std::path::PathBuf,
-    },
-    /// The core panics, whatever is left out.
-    #[error(
-        "the agent's core panics ({why}), also without the records at which it did; this is a fault in dunlin: report it with the log, and try another version"
-    )]
-    Panicked {
-        /// What the panic said.
-        why: String,
-    },
-    /// The core says that this agent must not go on.
-    #[error("the agent stops: {0}")]
-    Fatal(String),
-}
 
 /// How an agent ended well.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -249,6 +184,10 @@ async fn agent(
     // Nothing was sent yet but first words to where peers may be no more.
     whereabouts.missing_in(agent.node.gossip().state()).iter().for_each(|peer| agent.net.peer(peer));
     first_words(&mut agent, stuck, skipped);
+    // The core needs the host's routes before it hears what the drivers have adopted.
+    if let Ok(routes) = sources.network.try_recv() {
+        agent.on_network(routes);
+    }
     let api = api.serve(Arc::clone(&agent.drivers));
     tracing::info!(node = %agent.me, name = %read::name(&agent.node, agent.me), %cluster, %at, "the node is up");
 
@@ -304,10 +243,12 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
 
     let (door, calls) = Door::new();
     let api = Api::open(settings, me, net.clone(), door.clone(), at)?;
+    let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
     let (custody, handed) = Custody::new(membership.keys.clone(), settings, net.clone());
     let sources = Sources {
         net: net_queue,
         drivers: driver_queue,
+        network: network_reports,
         calls,
         disk: disk.progress(),
         handed,
@@ -315,18 +256,20 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
     };
     let skipped = loaded.skipped.clone();
     let guard = Guard { skip: past.left_out.clone(), at_hand: AtHand::default() };
-    let made = catch_unwind(AssertUnwindSafe(|| core(settings, &membership, &drivers, loaded, at, seed, &guard)));
+    let shell = (&drivers, &network);
+    let made = catch_unwind(AssertUnwindSafe(|| core(settings, &membership, shell, loaded, at, seed, &guard)));
     let (node, first) = match made {
         Ok(made) => made,
         // Already what the disk holds: nothing was sent and nothing claimed yet.
         Err(panic) => {
             net.close().await;
             names.stop().await;
+            network.stop().await;
             return Ok(Err(Ended::poisoned(poison(&guard.at_hand, panic))));
         }
     };
     let (pulse, at_hand) = (Arc::clone(pulse), guard.at_hand);
-    let agent = Agent::new(Parts { me, custody, net, disk, drivers, names, pulse, at_hand }, node, first);
+    let agent = Agent::new(Parts { me, custody, net, disk, drivers, names, network, pulse, at_hand }, node, first);
     Ok(Ok(Up { agent, sources, api, door, resolvers, cluster, at, elsewhere, skipped }))
 }
 
@@ -371,6 +314,10 @@ async fn close(
     agent.net.close().await;
     agent.drivers.hang_up().await;
     agent.names.stop().await;
+    agent.network.stop().await;
+    if matches!(end, End::Fatal(_)) && agent.node.is_removed() {
+        network::remove_for_good(&settings.data_dir).await;
+    }
     drop(agent.disk);
     let has_outlasted = clone?;
     match end {
@@ -420,7 +367,7 @@ fn first_words(agent: &mut Agent, stuck: Option<String>, skipped: Vec<String>) {
 fn core(
     settings: &Settings,
     membership: &Membership,
-    drivers: &Drivers,
+    (drivers, network): (&Drivers, &Network),
     loaded: Loaded,
     at: SocketAddr,
     seed: Seed,
@@ -440,6 +387,7 @@ fn core(
         supply: settings.supply.clone(),
         second_address: settings.second_address,
         host_addresses: addresses::for_header(settings, at.ip()),
+        network: network.header(),
         ..NodeHeader::named(name)
     };
     let config = NodeConfig {

@@ -16,6 +16,7 @@ mod sim;
 mod volume;
 
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
@@ -185,6 +186,12 @@ pub(crate) enum Command {
         /// The demo's directory
         dir: PathBuf,
     },
+    /// Internal: the service network's WireGuard on a host whose kernel has none
+    #[command(hide = true)]
+    Tunnel {
+        /// The folder of its socket, lock and log
+        directory: PathBuf,
+    },
     /// Internal: parent of one workload
     #[command(hide = true)]
     Keep {
@@ -217,6 +224,9 @@ pub(crate) struct Init {
     /// Address and port at which other nodes will reach this one, for the join command
     #[arg(long, value_name = "ADDR:PORT")]
     pub(crate) advertise: Option<SocketAddr>,
+    /// The addresses of containers and services, as 10.200.0.0/16 [default: a private range that this host has no route to]
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) network_pool: Option<String>,
     /// How long the printed join token is good, in hours
     #[arg(long, default_value_t = 24, value_name = "H", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) token_hours: u32,
@@ -252,6 +262,13 @@ pub(crate) struct Agent {
     /// Where containers publish ports without host_ip: auto, private (no public address but this node's), all, advertised [default: auto]
     #[arg(long, value_name = "WHERE")]
     pub(crate) publish_on: Option<String>,
+    /// The service network: auto (if this host can), on (or fail), user-space (on, without the kernel's WireGuard), off
+    /// [default: the variable DUNLIN_NETWORK, else auto]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) network: Option<String>,
+    /// The UDP port of the service network's tunnel [default: 7401]
+    #[arg(long, value_name = "PORT")]
+    pub(crate) tunnel_port: Option<NonZeroU16>,
     /// Where to answer DNS, UDP and TCP; repeat for more [default: 127.0.0.1:7453, and unless --workload-dns says otherwise port 53
     /// of the addresses where other nodes reach this one, if it is free]
     #[arg(long, value_name = "ADDR:PORT")]

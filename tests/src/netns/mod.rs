@@ -4,7 +4,7 @@
 //! Dropping at the receiver keeps the sender's kernel silent, as a cut cable does: no error, no refusal.
 
 mod relay;
-mod tun;
+pub(crate) mod tun;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -58,13 +58,13 @@ pub struct Slowed {
     pub dropped: u64,
 }
 
-fn must(program: &str, args: &[&str]) -> String {
+pub(crate) fn must(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().expect("the program starts");
     assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn may(program: &str, args: &[&str]) {
+pub(crate) fn may(program: &str, args: &[&str]) {
     let _best_effort = Command::new(program).args(args).stdout(Stdio::null()).stderr(Stdio::null()).status();
 }
 

@@ -19,8 +19,12 @@ nix::ioctl_write_ptr_bad!(
 ///
 /// # Errors
 /// Its own, or what the kernel refused.
-pub(super) fn within<T: Send>(namespace: &str, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    let path = format!("/var/run/netns/{namespace}");
+pub(crate) fn within<T: Send>(namespace: &str, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    within_file(&format!("/var/run/netns/{namespace}"), work)
+}
+
+/// Runs `work` in the network namespace that a file stands for.
+pub(crate) fn within_file<T: Send>(path: &str, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     // A thread of its own, since it stays in the namespace that it enters.
     std::thread::scope(|scope| {
         let thread = scope.spawn(move || {

@@ -40,6 +40,8 @@ use container::adopt::find_containers;
 use container::engine::Engine;
 pub(crate) use container::engine::LOOKUP;
 use container::guard::Guards;
+pub use container::network::EngineObstacle;
+pub(crate) use container::network::{NetworkLink, remove_docker_networks};
 use container::task::Container;
 use files::Place;
 pub use ports::PublishOn;
@@ -195,9 +197,11 @@ impl Drivers {
                 });
             }
             DriverCommand::Attach { alloc, attempt, address } => {
-                let (shared, outcome) = (Arc::clone(&self.shared), Err("this agent has no service network".to_owned()));
-                let event = DriverEvent::Attached { alloc, attempt, address, outcome };
-                self.shared.runtime.spawn(async move { shared.tell(event).await });
+                let shared = Arc::clone(&self.shared);
+                self.shared.runtime.spawn(async move {
+                    let outcome = shared.engine.attach(alloc, attempt, address).await;
+                    shared.tell(DriverEvent::Attached { alloc, attempt, address, outcome }).await;
+                });
             }
             DriverCommand::Extend { alloc, until } => self.shared.order(alloc, Order::Extend(until)),
             DriverCommand::Clear { alloc } => {

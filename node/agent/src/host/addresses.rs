@@ -12,10 +12,10 @@ use tokio::time::sleep;
 
 use crate::api::types::{CheckRow, Verdict};
 use crate::driver::{Drivers, Publisher, listened_at};
+use crate::error::AgentError;
 use crate::host;
 use crate::identity::setup;
 use crate::settings::Settings;
-use crate::start::AgentError;
 use crate::status::doctor;
 
 /// How often the host's addresses are read.

@@ -26,9 +26,9 @@ use dunlin_net::{Asking, Credentials, Net, NodeKeys, Twin};
 
 use crate::dns::resolvers::Resolvers;
 use crate::driver::quit;
+use crate::error::AgentError;
 use crate::run::Asked;
 use crate::settings::Settings;
-use crate::start::AgentError;
 
 /// How often newer boots may turn up within [`WINDOW`] before there must be a twin. An old disk accounts for one, and for
 /// another if its peers had not all heard of the same boots.
@@ -122,7 +122,13 @@ pub(crate) fn end_workloads(settings: &Settings, twin: IpAddr) {
     };
     runtime.block_on(async {
         let resolvers = Arc::new(Resolvers::new(&settings.domain));
-        let ended = quit::end_all(data, credentials.cluster, keys.id(), resolvers, twin);
+        let ended = async {
+            quit::end_all(data, credentials.cluster, keys.id(), resolvers, twin).await;
+            // Two tunnels with one key take each other's packets. On one host there is only one, the other agent's.
+            if !crate::host::has_address(twin) {
+                crate::network::remove_for_good(data).await;
+            }
+        };
         let Ok(mut asked) = Asked::listen() else { return ended.await };
         tokio::select! {
             () = ended => {}

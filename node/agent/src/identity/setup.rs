@@ -22,6 +22,7 @@ use crate::disk::{self, DiskError};
 use crate::host;
 use crate::host::clock;
 use crate::identity::lock::{DataLock, LockError};
+use crate::network::forget_key;
 use crate::settings::Settings;
 
 /// How long to knock at seeds that do not answer; a host's services start in any order.
@@ -294,6 +295,7 @@ fn keys(data: &Path) -> Result<NodeKeys, SetupError> {
     if let Some(keys) = NodeKeys::load(data)? {
         return Ok(keys);
     }
+    forget_key(data).map_err(|source| SetupError::Leftover { path: data.join("keys"), source })?;
     let keys = NodeKeys::generate()?;
     keys.save(data)?;
     Ok(keys)

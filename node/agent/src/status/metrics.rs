@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use dunlin_dns::{AnswerTimes, DnsAnswers};
 use dunlin_gossip::contract::MemberState;
 
+use crate::network::{ServiceNetworkSight, TunnelPeerSight};
 use crate::status::counters::Flow;
 use crate::status::snapshot::{PeerSight, Sight};
 
@@ -93,6 +94,13 @@ const FAMILIES: &[(&str, Kind, &str)] = &[
     ("dunlin_dns_forwarded_total", Counter, "DNS questions for other zones by what became of them."),
     ("dunlin_dns_cached_answers", Gauge, "Answers of other zones that are kept."),
     ("dunlin_dns_resolvers", Gauge, "Resolvers that names of other zones are asked of, by whether they answer."),
+    ("dunlin_network_info", Gauge, "Always 1; the label is the kind of this node's WireGuard device, or off."),
+    ("dunlin_network_failed", Gauge, "1 while the service network's rules or tunnel are out of date."),
+    ("dunlin_network_repairs_total", Counter, "Times that the agent restored a part of the service network."),
+    ("dunlin_tunnel_peers", Gauge, "Other hosts in the tunnel, by whether they answer what is sent to them."),
+    ("dunlin_tunnel_last_handshake_seconds", Gauge, "The last handshake with the member, in seconds since 1970."),
+    ("dunlin_tunnel_sent_bytes_total", Counter, "Bytes sent to the member through the tunnel."),
+    ("dunlin_tunnel_received_bytes_total", Counter, "Bytes received from the member through the tunnel."),
 ];
 
 /// A figure: labels and value.
@@ -118,7 +126,8 @@ pub(crate) fn text(sight: &Sight) -> String {
 }
 
 fn samples(family: &str, sight: &Sight) -> Vec<Sample> {
-    own(family, sight).or_else(|| moved(family, sight)).unwrap_or_else(|| members(family, sight))
+    let found = own(family, sight).or_else(|| moved(family, sight));
+    found.or_else(|| service_network(family, &sight.service_network)).unwrap_or_else(|| members(family, sight))
 }
 
 /// Figures of the node itself.
@@ -236,6 +245,29 @@ fn moved(family: &str, s: &Sight) -> Option<Vec<Sample>> {
         "quic_packets_lost_total" => one(s.quic.packets_lost),
         "quic_bytes_lost_total" => one(s.quic.bytes_lost),
         "quic_congestion_events_total" => one(s.quic.congestion_events),
+        _ => return None,
+    })
+}
+
+/// Figures of the service network and its tunnel.
+fn service_network(family: &str, network: &ServiceNetworkSight) -> Option<Vec<Sample>> {
+    let each = |value: fn(&TunnelPeerSight) -> Option<u64>| {
+        let sample = |peer: &TunnelPeerSight| {
+            Some((labels(&[("node", &peer.node), ("id", &peer.id)]), value(peer)?.to_string()))
+        };
+        network.peers.iter().filter_map(sample).collect()
+    };
+    let answering = network.peers.iter().filter(|peer| peer.is_answering).count();
+    Some(match family {
+        "network_info" => vec![by("kind", network.kind, 1)],
+        "network_failed" => one(u64::from(network.failure.is_some())),
+        "network_repairs_total" => network.repairs.iter().map(|(part, count)| by("part", part, count)).collect(),
+        "tunnel_peers" => {
+            vec![by("state", "answering", answering), by("state", "silent", network.peers.len() - answering)]
+        }
+        "tunnel_last_handshake_seconds" => each(|peer| peer.last_handshake),
+        "tunnel_sent_bytes_total" => each(|peer| Some(peer.sent_bytes)),
+        "tunnel_received_bytes_total" => each(|peer| Some(peer.received_bytes)),
         _ => return None,
     })
 }

@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::host::clock;
+use crate::network::ServiceNetworkSight;
 use crate::run::Agent;
 use crate::status::counters::{Flows, Turns};
 
@@ -44,6 +45,7 @@ pub(crate) struct Sight {
     pub(crate) disk: DiskSight,
     pub(crate) turns: Turns,
     pub(crate) dns: Dns,
+    pub(crate) service_network: ServiceNetworkSight,
     /// Own allocations by phase.
     pub(crate) allocations: BTreeMap<&'static str, usize>,
     /// Over all services: replicas wanted, ready.
@@ -268,6 +270,7 @@ impl Agent {
             },
             turns: watch.turns,
             dns: self.dns(),
+            service_network: self.network.sight(),
             allocations: self.phases(),
             replicas_wanted,
             replicas_ready,

@@ -102,6 +102,13 @@ pub(crate) enum Node {
                       Example:\n  systemctl stop dunlin && dunlin node stop-processes"
     )]
     StopProcesses,
+    /// Take the service network off this host: tunnel, firewall rules and Docker networks
+    #[command(
+        after_help = "The agent must be stopped first. Running containers move to the engine's default network. The next \
+                      agent sets the network up again, unless it has --network off.\n\n\
+                      Example:\n  systemctl stop dunlin && dunlin node remove-network"
+    )]
+    RemoveNetwork,
 }
 
 /// `dunlin node label` and `taint`

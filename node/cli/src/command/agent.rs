@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,6 +13,7 @@ use dunlin_agent::driver::PublishOn;
 use dunlin_agent::host;
 use dunlin_agent::host::gpus;
 use dunlin_agent::identity::setup::SetupError;
+use dunlin_agent::network::{NetworkMode, NetworkSettings, TUNNEL_PORT};
 use dunlin_agent::settings::{PORT, Settings};
 use dunlin_core::amount::{Dialect, parse_cpus, parse_duration, parse_size};
 use dunlin_gossip::model::{DeviceGroup, Further, MAX_DEVICES, Resources, Supply, device_kind};
@@ -42,6 +44,8 @@ struct ConfigFile {
     advertise: Option<SocketAddr>,
     second_address: Option<IpAddr>,
     publish_on: Option<String>,
+    network: Option<String>,
+    tunnel_port: Option<NonZeroU16>,
     dns: Vec<SocketAddr>,
     dns_allow: Vec<String>,
     dns_rate: Option<u32>,
@@ -122,6 +126,14 @@ fn publish_on(text: Option<&str>) -> Result<PublishOn, Failure> {
     text.map_or(Ok(PublishOn::Auto), str::parse).map_err(|wrong| Failure::usage(wrong, "dunlin agent --publish-on all"))
 }
 
+/// The first mode that is set: typed, in the variable, in the file.
+fn network_mode(sources: [Option<String>; 3]) -> Result<NetworkMode, Failure> {
+    let text = sources.into_iter().flatten().find(|text| !text.is_empty());
+    text.as_deref()
+        .map_or(Ok(NetworkMode::Auto), str::parse)
+        .map_err(|wrong| Failure::usage(wrong, "dunlin agent --network off"))
+}
+
 /// The zone of names unless `--domain` says otherwise.
 pub(super) const DEFAULT_DOMAIN: &str = "dunlin.internal";
 
@@ -183,6 +195,10 @@ fn settings(args: &Agent, data_dir: &Path) -> Result<Settings, Failure> {
         second_address: args.second_address.or(file.second_address),
         gpus,
         publish_on: publish_on(args.publish_on.as_deref().or(file.publish_on.as_deref()))?,
+        network: NetworkSettings {
+            mode: network_mode([args.network.clone(), std::env::var("DUNLIN_NETWORK").ok(), file.network])?,
+            port: args.tunnel_port.or(file.tunnel_port).map_or(TUNNEL_PORT, NonZeroU16::get),
+        },
         rebalance: rebalance(args.rebalance.or(file.rebalance))?,
         ports: ports(args.ports.as_deref().or(file.ports.as_deref()))?,
         certificate_lifetime: lifetime(args.certificate_lifetime.as_deref().or(file.certificate_lifetime.as_deref()))?,
@@ -387,6 +403,15 @@ mod tests {
         assert_eq!(token(&[], Some("v")).as_deref(), Some("v"));
         assert_eq!(token(&[], Some(" ")), None, "a variable that is set to nothing is none");
         assert_eq!(token(&["--token", "t", "--token-file", file], None), None, "one of the two");
+    }
+
+    #[test]
+    fn first_network_mode_that_is_set_wins() {
+        let mode = |sources: [&str; 3]| network_mode(sources.map(|text| Some(text.to_owned()))).ok();
+        assert_eq!(mode(["", "", ""]), Some(NetworkMode::Auto));
+        assert_eq!(mode(["", "off", "on"]), Some(NetworkMode::Off));
+        assert_eq!(mode(["user-space", "off", "on"]), Some(NetworkMode::UserSpace));
+        assert_eq!(mode(["yes", "", ""]), None);
     }
 
     #[test]

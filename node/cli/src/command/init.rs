@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use dunlin_agent::identity::setup;
-use dunlin_agent::{host, settings};
+use dunlin_agent::{host, network, settings};
 use serde::{Deserialize, Serialize};
 
 use super::Done;
@@ -31,8 +31,17 @@ pub(super) fn run(args: &Init, data_dir: &Path) -> Done {
         }
         None => host::name(),
     };
+    let pool = args.network_pool.as_deref().map(|text| {
+        let wrong =
+            |why| Failure::usage(format!("--network-pool {text}: {why}"), "dunlin init --network-pool 10.200.0.0/16");
+        network::parse_pool(text).map_err(wrong)
+    });
+    let pool = pool.transpose()?;
     let hours = Duration::from_secs(u64::from(args.token_hours) * 3_600);
     let created = setup::create(data_dir, name, args.advertise, hours).map_err(|e| refused(&e))?;
+    if let Some(pool) = pool {
+        network::save_pool(data_dir, pool).map_err(|e| Failure::failed(format!("cannot save --network-pool: {e}")))?;
+    }
     let seed = args.advertise.unwrap_or_else(|| SocketAddr::new(host::own_address(None), settings::PORT));
     let token = created.token.to_text();
     let join = format!("DUNLIN_TOKEN={} dunlin agent --join {seed}", token.as_str());

@@ -218,10 +218,21 @@ pub(super) fn status(client: &Client, args: &Listing) -> Done {
     }
     let Value::Object(fields) = &value else { return render::json(&value).map(|()| ExitCode::SUCCESS) };
     for (key, field) in fields.iter().filter(|(key, _)| *key != "peers" && !FIGURES.contains(&key.as_str())) {
-        let shown = if field.is_object() { parts(field) } else { any_text(field) };
+        let shown = match key.as_str() {
+            "service_network" => service_network(field),
+            _ if field.is_object() => parts(field),
+            _ => any_text(field),
+        };
         render::print_line(&format!("{:<16} {shown}", key.replace('_', " ")))?;
     }
     peers(&Vec::from_json(&value["peers"]))
+}
+
+/// The kind of the node's tunnel and the reason for it, then those of its details that are set.
+fn service_network(network: &Value) -> String {
+    let details = ["device", "address", "failure"].map(|key| Some(format!("; {key} {}", network[key].as_str()?)));
+    let details: String = details.into_iter().flatten().collect();
+    format!("{} ({}){details}", any_text(&network["kind"]), any_text(&network["reason"]))
 }
 
 /// A field of any type as text: `-` if it is null or empty.

@@ -81,6 +81,10 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Sim(args) => sim::run(&client, &args),
         Command::Hello => hello::run(),
         Command::Keep { arguments } => Ok(exit(dunlin_agent::keeper::main(arguments))),
+        Command::Tunnel { directory } => match dunlin_agent::network::run_tunnel(&directory) {
+            Ok(()) => Ok(ExitCode::SUCCESS),
+            Err(error) => Err(Failure::failed(error.to_string())),
+        },
         Command::Completions { shell } => completions::run(shell),
     }
 }

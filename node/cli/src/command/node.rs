@@ -30,6 +30,10 @@ pub(super) fn run(client: &Client, args: &Node, data_dir: &Path) -> Done {
         Node::Taint(args) => order::lists(client, OrderWord::Taint, args),
         Node::Rm { node, compromised, durability, json } => rm(client, node, *compromised, durability, *json),
         Node::NewVoters { lost_are_off, json } => new_voters(client, *lost_are_off, *json),
+        Node::RemoveNetwork => {
+            dunlin_agent::network::remove_network(data_dir).map_err(|error| Failure::failed(error.to_string()))?;
+            Ok(ExitCode::SUCCESS)
+        }
         Node::StopProcesses => {
             dunlin_agent::stop_processes(data_dir).map_err(|error| Failure::failed(error.to_string()))?;
             Ok(ExitCode::SUCCESS)

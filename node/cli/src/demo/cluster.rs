@@ -88,7 +88,7 @@ impl Cluster {
         let mut command = Command::new(&self.exe);
         command.arg("agent").arg("--data-dir").arg(&node.dir).args(["--name", &node.name]);
         command.args(["--bind", &node.port().to_string(), "--dns", &node.dns().to_string(), "--workload-dns", "off"]);
-        command.args(["--cpus", "1", "--memory", "512M"]);
+        command.args(["--cpus", "1", "--memory", "512M", "--network", "off"]);
         // Ranges apart, for workloads that bind all addresses: these nodes share one host.
         let base = 21_000 + 500 * n;
         command.args(["--ports", &format!("{base}-{}", base + 499)]);

@@ -103,6 +103,12 @@ impl Node {
         self.gossip.state().value(&RecordId::removal(node))?.read_as()
     }
 
+    /// True once this node has heard that it was removed from the cluster.
+    #[must_use]
+    pub const fn is_removed(&self) -> bool {
+        matches!(self.leaving, Some(Leaving { why: Why::Removed(_), .. }))
+    }
+
     /// A node's admission.
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<RosterEntry> {
@@ -119,7 +125,7 @@ impl Node {
             self.on_gone(node, MemberReason::Removed, now, out);
             return;
         }
-        if matches!(self.leaving, Some(Leaving { why: Why::Removed(_), .. })) {
+        if self.is_removed() {
             return;
         }
         let by = self.removal_of(node).and_then(|removal| self.admission_of(removal.by));

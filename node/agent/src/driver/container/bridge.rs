@@ -11,7 +11,7 @@ use super::engine::{call, status};
 use crate::host;
 
 /// What Docker calls the interface of a network.
-const BRIDGE_OPTION: &str = "com.docker.network.bridge.name";
+pub(super) const BRIDGE_OPTION: &str = "com.docker.network.bridge.name";
 
 /// What is another one once the engine has ended all containers and begun anew: Docker makes that network again then,
 /// and leaves it as it is where containers outlive it. Podman's, which always do, has one id for ever. Empty if there

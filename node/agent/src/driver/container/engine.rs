@@ -5,6 +5,7 @@
 //! node's is never touched, whatever its name.
 
 mod bindings;
+mod bounds;
 mod digests;
 mod image_env;
 mod patience;
@@ -18,9 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::errors::Error;
-use bollard::models::{
-    ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, DeviceMapping, DeviceRequest, HostConfig, PortMap,
-};
+use bollard::models::{ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HostConfig, PortMap};
 use bollard::query_parameters::{
     KillContainerOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
     WaitContainerOptions,
@@ -39,12 +38,13 @@ use pulls::Pulls;
 
 use super::bridge;
 use super::logging;
+use super::network::{Interfaces, Networks};
 use super::options;
 use super::volumes;
 use crate::dns::resolvers::Resolvers;
+use crate::driver::PublishOn;
 use crate::driver::files::Place;
-use crate::driver::{PublishOn, cgroup};
-use crate::host::gpus::{self, Access, Gpu};
+use crate::host::gpus::Gpu;
 use crate::keeper::record;
 
 /// An engine that works answers a call within this, even on a busy host.
@@ -73,6 +73,7 @@ pub(in crate::driver) struct Engine {
     pub(in crate::driver) fresh: Mutex<volumes::Fresh>,
     /// Bounds the health checks that run inside containers at a time.
     pub(in crate::driver) checks: Semaphore,
+    pub(in crate::driver) networks: Networks,
 }
 
 /// What the last look at it showed.
@@ -102,6 +103,7 @@ pub(in crate::driver) struct Found {
     pub(in crate::driver) data: String,
     /// In which boot of the host it was made; empty if an earlier build made it.
     pub(in crate::driver) boot: String,
+    pub(in crate::driver) interfaces: Interfaces,
 }
 
 /// Where a container stands.
@@ -145,7 +147,20 @@ impl Engine {
         }
         let (seen, pulls, fresh) = (Mutex::default(), Pulls::new(), Mutex::default());
         let checks = Semaphore::new(crate::driver::MAX_PROBES);
-        Self { cluster, node, host, seen, pulls, publish_on, gpus, resolvers, place, fresh, checks }
+        Self {
+            cluster,
+            node,
+            host,
+            seen,
+            pulls,
+            publish_on,
+            gpus,
+            resolvers,
+            place,
+            fresh,
+            checks,
+            networks: Networks::default(),
+        }
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -163,9 +178,7 @@ impl Engine {
         let looked = timeout_at(until, async {
             match &known {
                 Some(known) => known.ping().await.map(|_| known.clone()),
-                None if !self.host.starts_with("unix://") => {
-                    Err(Error::UnsupportedURISchemeError { uri: self.host.clone() })
-                }
+                None if !self.has_unix_socket() => Err(Error::UnsupportedURISchemeError { uri: self.host.clone() }),
                 None => {
                     let new = Docker::connect_with_unix(&self.host, CALL.as_secs(), API_DEFAULT_VERSION)?;
                     new.negotiate_version().await
@@ -200,6 +213,10 @@ impl Engine {
         self.seen().silent
     }
 
+    pub(in crate::driver) fn has_unix_socket(&self) -> bool {
+        self.host.starts_with("unix://")
+    }
+
     pub(in crate::driver) fn bridge(&self) -> Option<IpAddr> {
         self.seen().bridge
     }
@@ -224,6 +241,7 @@ impl Engine {
         image_env::drop_defaults(&docker, spec, &mut body).await?;
         self.give(spec, &mut body).await.map_err(NotStarted::Failed)?;
         self.join_peers(spec, &mut body).await.map_err(NotStarted::Failed)?;
+        self.set_address(&docker, spec, &mut body).await.map_err(NotStarted::Failed)?;
         self.save_options(spec).await.map_err(NotStarted::Failed)?;
         match self.create(&docker, &name, spec, body).await {
             Ok(made) => {
@@ -283,45 +301,6 @@ impl Engine {
         };
         options::set(&image.options, &spec.replica.service.stack, &self.host, &mut body);
         body
-    }
-
-    /// Limits, and the devices that it got.
-    fn bounds(&self, spec: &StartSpec) -> HostConfig {
-        let some = |amount: u64| i64::try_from(amount).ok().filter(|amount| *amount > 0);
-        let quota = some(spec.limits.cpu_milli).and_then(|_| some(cgroup::quota(spec.limits.cpu_milli)));
-        let memory = some(spec.limits.memory_bytes);
-        let gpus = spec.devices.iter().filter(|(kind, _)| kind == gpus::GPU && !spec.workload.has_engine_gpus());
-        let gpus = gpus.filter_map(|(_, number)| self.gpus.get(usize::try_from(*number).ok()?));
-        let (mut ids, mut nodes) = (Vec::new(), Vec::new());
-        for gpu in gpus {
-            match &gpu.access {
-                Access::Nvidia(number) => ids.push(number.to_string()),
-                Access::Amd(_, paths) => nodes.extend(paths.iter().map(|path| path.display().to_string())),
-            }
-        }
-        nodes.sort();
-        nodes.dedup();
-        let request = DeviceRequest {
-            driver: Some("nvidia".into()),
-            device_ids: Some(ids),
-            capabilities: Some(vec![vec!["gpu".into()]]),
-            ..DeviceRequest::default()
-        };
-        let has_ids = request.device_ids.as_ref().is_some_and(|ids| !ids.is_empty());
-        let mapping = |path: String| DeviceMapping {
-            path_on_host: Some(path.clone()),
-            path_in_container: Some(path),
-            cgroup_permissions: Some("rwm".into()),
-        };
-        HostConfig {
-            cpu_period: quota.and_then(|_| some(cgroup::PERIOD_US)),
-            cpu_quota: quota,
-            memory,
-            pids_limit: some(spec.pids_limit),
-            device_requests: has_ids.then(|| vec![request]),
-            devices: (!nodes.is_empty()).then(|| nodes.into_iter().map(mapping).collect()),
-            ..HostConfig::default()
-        }
     }
 
     /// Comes back when a container has ended, however long that takes and whether or not the engine restarts meanwhile.
@@ -487,6 +466,7 @@ fn read(container: &ContainerSummary) -> Option<Found> {
         may_be_done: label("engine").is_some_and(|run| !run.is_empty()),
         data: label("data").cloned().unwrap_or_default(),
         boot: label("boot").cloned().unwrap_or_default(),
+        interfaces: Interfaces::read(container.network_settings.iter().flat_map(|all| all.networks.iter().flatten())),
         state: match container.state {
             Some(ContainerSummaryStateEnum::CREATED) => State::Made,
             Some(

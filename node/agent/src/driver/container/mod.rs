@@ -11,6 +11,7 @@ pub(super) mod exec;
 pub(super) mod guard;
 pub(super) mod hooks;
 pub(super) mod logging;
+pub(super) mod network;
 pub(super) mod options;
 pub(super) mod peers;
 pub(super) mod report;

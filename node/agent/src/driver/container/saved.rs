@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use dunlin_core::contract::{StartFailure, StartSpec};
@@ -13,11 +14,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Engine, Found, State};
+use super::network::Interfaces;
 use crate::driver::files::make_private;
 use crate::driver::process::runner::blocking;
 use crate::keeper::record;
 
 const OPTIONS: &str = "options.json";
+const ADDRESS: &str = "address.json";
 const RUNNING: &str = "running.json";
 
 /// A container that ran when an agent last saw it.
@@ -72,6 +75,14 @@ impl Engine {
         }
     }
 
+    /// Records the address of an attempt's container in the service network, for an agent that finds the engine silent.
+    pub(in crate::driver) async fn save_address(&self, alloc: AllocId, attempt: u32, address: Ipv4Addr) {
+        let dir = self.place.work(alloc);
+        if let Err(error) = blocking(move || write(&dir, ADDRESS, &(attempt, address))).await {
+            tracing::warn!(%alloc, %error, "cannot record its container's address");
+        }
+    }
+
     /// The containers that ran when an earlier agent ended.
     pub(in crate::driver) async fn load_running(&self) -> Vec<Found> {
         let place = self.place.clone();
@@ -82,6 +93,8 @@ impl Engine {
                 let Running { attempt, id, stack, may_be_done } = running;
                 let is_current = boot == this_boot && data == place.data();
                 let state = State::Running;
+                let address: Option<(u32, Ipv4Addr)> = read(&place.work(alloc), ADDRESS).ok();
+                let interfaces = Interfaces::at(address.filter(|(of, _)| *of == attempt).map(|(_, address)| address));
                 is_current.then_some(Found {
                     alloc,
                     attempt,
@@ -92,6 +105,7 @@ impl Engine {
                     may_be_done,
                     data,
                     boot,
+                    interfaces,
                 })
             };
             Ok(place.allocs().filter_map(found).collect())

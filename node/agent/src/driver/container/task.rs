@@ -74,7 +74,7 @@ impl Container {
 
     /// Takes over a container that an earlier agent started; says how it ended, if it did and the engine tells by then.
     pub(in crate::driver) async fn adopt(mut self, found: Found, until: Instant) -> (Self, Adopted) {
-        let (alloc, attempt) = (found.alloc, found.attempt);
+        let (alloc, attempt, network_address) = (found.alloc, found.attempt, found.interfaces.address());
         // It may have been told to end as the host went down: in good order is not done.
         let is_older = !found.boot.is_empty() && record::boot_id().is_ok_and(|boot| boot != found.boot);
         let exit = match found.state {
@@ -93,14 +93,18 @@ impl Container {
                 self.save_running().await;
             }
         }
-        (self, Adopted { alloc, attempt, instance: None, network_address: None, exit })
+        (self, Adopted { alloc, attempt, instance: None, exit, network_address })
     }
 
     /// Takes over a container that runs.
     async fn take(&self, found: Found) -> Live {
         let lease = if found.is_leased { self.guards.find(&found.id).await } else { None };
         let is_unguarded = found.is_leased && lease.is_none();
-        let Found { attempt, id, stack, may_be_done, .. } = found;
+        let Found { attempt, id, stack, may_be_done, interfaces, .. } = found;
+        if interfaces.needs_routes() {
+            let (engine, id) = (Arc::clone(&self.engine), id.clone());
+            tokio::spawn(async move { engine.restore_routes(&id).await });
+        }
         let options = self.engine.load_options(self.alloc).await;
         let _dns = self.engine.register_dns_client(&id, &options, self.engine.expect_dns_client(&options));
         let mut live = Live { attempt, id, stack, stop: None, lease, may_be_done, options, _dns };
@@ -157,7 +161,9 @@ impl Container {
                     }
                 }
                 Wake::Elsewhere => {
-                    if let Some(Live { attempt, stack: Some(stack), options, .. }) = &mut self.live {
+                    if let Some(Live { attempt, id, stack: Some(stack), options, _dns, .. }) = &mut self.live {
+                        // The container may have a new address, by which the DNS server must know it.
+                        *_dns = self.engine.register_dns_client(id, options, self.engine.expect_dns_client(options));
                         self.engine.tell_servers(self.alloc, *attempt, stack, options).await;
                     }
                 }
@@ -219,12 +225,16 @@ impl Container {
             return Ok(Some(self.take(running).await));
         }
         let mut lease = spec.lease.map(Lease::new);
+        let engine = Arc::clone(&self.engine);
+        match self.attend(engine.wait_for_rules(spec), spec.attempt, &mut lease, orders).await {
+            Some(applied) => applied?,
+            None => return Ok(None),
+        }
         let id = match self.engine.make(spec).await {
             Ok(id) => id,
             Err(NotStarted::Failed(failure)) => return Err(failure),
             Err(NotStarted::NoImage) => {
                 let Workload::Docker(image) = &spec.workload else { return Err(StartFailure::NoDriver) };
-                let engine = Arc::clone(&self.engine);
                 match self.attend(engine.pull(&image.image, image.may_pull()), spec.attempt, &mut lease, orders).await {
                     Some(pulled) => pulled?,
                     None => return Ok(None),

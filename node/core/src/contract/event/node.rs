@@ -44,6 +44,16 @@ coded_enum! {
         "record-poisoned" => RecordPoisoned { record: String, version: String },
         /// A service has fields that this version ignores.
         "unknown-fields" => UnknownFields { service: String, version: String },
+        /// The agent restored a part of the service network that had been removed or changed.
+        "network-repaired" => NetworkRepaired { repair: String },
+        /// The tunnel or the firewall does not follow the cluster's state. The agent keeps trying.
+        "network-failed" => NetworkFailed { part: &'static str, error: String },
+        /// The tunnel or the firewall follows the cluster's state again.
+        "network-recovered" => NetworkRecovered { part: &'static str },
+        /// `--network off` took the service network off the host.
+        "network-removed" => NetworkRemoved,
+        /// `--network off` left a part of the service network on the host.
+        "network-not-removed" => NetworkNotRemoved { error: String },
         /// Too many events occurred at once, and some are missing.
         "events-dropped" => EventsDropped { count: u64 },
     }
@@ -53,7 +63,9 @@ impl NodeEvent {
     pub(super) const fn level(&self) -> NoticeLevel {
         match self {
             Self::GossipNotice { notice } => notice.level,
-            Self::RebalanceDone | Self::VotersChanged { .. } => NoticeLevel::Info,
+            Self::RebalanceDone | Self::VotersChanged { .. } | Self::NetworkRecovered { .. } | Self::NetworkRemoved => {
+                NoticeLevel::Info
+            }
             Self::EntrySkipped { .. }
             | Self::StrayStopped { .. }
             | Self::Flapping { .. }
@@ -61,11 +73,14 @@ impl NodeEvent {
             | Self::VotersUnchanged { .. }
             | Self::RecordUnreadable { .. }
             | Self::UnknownFields { .. }
+            | Self::NetworkRepaired { .. }
             | Self::EventsDropped { .. } => NoticeLevel::Warn,
             Self::DiskFailed { .. }
             | Self::StateOutdated
             | Self::Fatal { .. }
             | Self::WasStuck { .. }
+            | Self::NetworkFailed { .. }
+            | Self::NetworkNotRemoved { .. }
             | Self::RecordPoisoned { .. } => NoticeLevel::Error,
         }
     }
@@ -111,6 +126,11 @@ impl fmt::Display for NodeEvent {
                 "service {service} has fields that this version ({version}) does not know; \
                  they are kept and passed on, and have no effect here"
             ),
+            Self::NetworkRepaired { repair } => write!(f, "service network repaired: {repair}"),
+            Self::NetworkFailed { part, error } => write!(f, "the service network's {part} fails: {error}"),
+            Self::NetworkRecovered { part } => write!(f, "the service network's {part} works again"),
+            Self::NetworkRemoved => f.write_str("service network removed; containers are on the default network"),
+            Self::NetworkNotRemoved { error } => write!(f, "{error}; the agent's next start tries again"),
             Self::EventsDropped { count } => write!(f, "{count} events of this moment are not shown"),
         }
     }

@@ -37,7 +37,10 @@ impl Engine {
             let options = CreateContainerOptionsBuilder::default().name(name).build();
             return docker.create_container(Some(options), body).await;
         };
-        let mut json = serde_json::to_value(ContainerCreateBody { networking_config: None, ..body })?;
+        // The endpoint on the default network is there only for the MAC address.
+        let has_network = body.host_config.as_ref().is_some_and(|host| host.network_mode.is_some());
+        let networking_config = body.networking_config.clone().filter(|_| has_network);
+        let mut json = serde_json::to_value(ContainerCreateBody { networking_config, ..body })?;
         json["MacAddress"] = mac_address.into();
         let path = format!("containers/create?name={name}");
         Ok(serde_json::from_value(self.request(docker, Method::POST, &path, json.to_string()).await?)?)

@@ -27,6 +27,7 @@ impl Engine {
                 return exit;
             }
             tracing::info!(container = id, "somebody restarted a container by hand; it stays the replica's");
+            self.restore_routes(id).await;
         }
     }
 

@@ -1,0 +1,166 @@
+//! The names of everything that the service network puts on a host, and its files in the data directory.
+//!
+//! The names carry a tag that comes from the data directory's path and not from the node's id. A host that is wiped and
+//! joins again therefore replaces what its former self left, and a removal needs no file to find it.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use super::MTU;
+
+/// The beginning of the names of the tunnel device, the nftables table and the Docker networks.
+const PREFIX: &str = "dunlin-";
+
+/// What one data directory's agents set up on the host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Footprint {
+    tag: u16,
+    /// The tunnel's port, which the host's firewall lets in.
+    pub(super) port: u16,
+}
+
+impl Footprint {
+    /// The footprint of a data directory that has none saved.
+    pub(super) fn derive(data: &Path, port: u16) -> Self {
+        let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
+        let bytes = path.components().flat_map(|part| part.as_os_str().as_encoded_bytes());
+        // The result is in names that outlive the program, so it must not depend on a library's hasher.
+        Self { tag: bytes.fold(0, |tag: u16, byte| tag.wrapping_mul(251).wrapping_add(u16::from(*byte))), port }
+    }
+
+    /// The saved footprint; none if the node does not have the network.
+    pub(super) fn load(data: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file(data)).ok()?).ok()
+    }
+
+    /// The same names with another port.
+    pub(super) const fn with_port(self, port: u16) -> Self {
+        Self { port, ..self }
+    }
+
+    /// Records that the node has the network. The names then survive a move of the data directory.
+    pub(super) fn save(self, data: &Path) -> io::Result<()> {
+        let partial = file(data).with_extension("partial");
+        fs::create_dir_all(folder(data))?;
+        fs::write(&partial, serde_json::to_vec(&self)?)?;
+        fs::rename(partial, file(data))
+    }
+
+    /// Records that the node does not have the network.
+    pub(super) fn forget(data: &Path) -> io::Result<()> {
+        remove_if_present(&file(data))
+    }
+
+    /// The name of the tunnel device. The nftables table and the label of the Docker networks have it too.
+    pub(crate) fn device(self) -> String {
+        format!("{PREFIX}{:04x}", self.tag)
+    }
+
+    fn bridge_prefix(self) -> String {
+        format!("dl{:04x}-", self.tag)
+    }
+
+    /// The name of a subnet's bridge. It has the 15 bytes that Linux allows.
+    pub(crate) fn bridge(self, subnet: Ipv4Net) -> String {
+        format!("{}{:08x}", self.bridge_prefix(), subnet.network().to_bits())
+    }
+
+    /// The name of a subnet's Docker network.
+    ///
+    /// It sorts after `bridge`. The engine takes a container's default route and published ports from its first network,
+    /// so both stay where they are when a running container is connected to this one.
+    pub(crate) fn docker_network(self, subnet: Ipv4Net) -> String {
+        format!("{}-{}", self.device(), subnet.network())
+    }
+
+    /// True if some agent would give this name to the Docker network of this subnet.
+    pub(crate) fn is_docker_network(name: &str, subnet: Ipv4Net) -> bool {
+        name.split_at_checked(PREFIX.len() + 4)
+            .is_some_and(|(device, rest)| Self::is_tunnel(device) && rest == format!("-{}", subnet.network()))
+    }
+
+    /// True if some agent would give this name to its tunnel device.
+    pub(super) fn is_tunnel(interface: &str) -> bool {
+        interface.strip_prefix(PREFIX).is_some_and(|tag| tag.len() == 4 && tag.bytes().all(|b| b.is_ascii_hexdigit()))
+    }
+
+    /// True for this footprint's tunnel device and bridges.
+    pub(super) fn owns(self, interface: &str) -> bool {
+        interface == self.device() || interface.starts_with(&self.bridge_prefix())
+    }
+
+    pub(super) fn firewall(self) -> dunlin_firewall::Config {
+        dunlin_firewall::Config {
+            table: self.device(),
+            tunnel_device: self.device(),
+            bridge_prefix: self.bridge_prefix(),
+            tunnel_port: self.port,
+            mtu: MTU,
+        }
+    }
+}
+
+/// The service network's folder in a data directory.
+pub(super) fn folder(data: &Path) -> PathBuf {
+    data.join("network")
+}
+
+fn file(data: &Path) -> PathBuf {
+    folder(data).join("footprint.json")
+}
+
+/// The folder of the user-space tunnel's socket, lock and log.
+pub(super) fn tunnel_folder(data: &Path) -> PathBuf {
+    folder(data).join("tunnel")
+}
+
+/// The tunnel's private key. It lies beside the node's other keys, so that a backup of those has it.
+pub(super) fn key_file(data: &Path) -> PathBuf {
+    data.join("keys").join("tunnel")
+}
+
+/// Deletes the tunnel's key, when the identity that it belongs to ends.
+pub(crate) fn forget_key(data: &Path) -> io::Result<()> {
+    remove_if_present(&key_file(data))
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn footprint(data: &str) -> Footprint {
+        Footprint::derive(Path::new(data), 7401)
+    }
+
+    #[test]
+    fn names_depend_on_the_directory_and_not_on_its_spelling() {
+        assert_eq!(footprint("/var/lib/dunlin"), footprint("/var//lib/./dunlin/"));
+        assert_ne!(footprint("/srv/n1"), footprint("/srv/n2"));
+    }
+
+    #[test]
+    fn own_names_are_recognised_and_fit_an_interface() {
+        let (own, subnet) = (footprint("/srv/n1"), "10.200.255.0/24".parse().unwrap());
+        assert_eq!(own.bridge(subnet).len(), 15);
+        assert!(own.owns(&own.bridge(subnet)) && own.owns(&own.device()));
+        assert!(!own.owns(&footprint("/srv/n2").bridge(subnet)));
+        assert!(Footprint::is_docker_network(&own.docker_network(subnet), subnet));
+        assert!(!Footprint::is_docker_network("dunlin-shop_default", subnet));
+    }
+
+    #[test]
+    fn saved_footprint_lasts_until_it_is_forgotten() {
+        let (data, own) = (tempfile::tempdir().unwrap(), footprint("/srv/n1"));
+        own.save(data.path()).unwrap();
+        assert_eq!(Footprint::load(data.path()), Some(own));
+        Footprint::forget(data.path()).unwrap();
+        assert_eq!(Footprint::load(data.path()), None);
+    }
+}

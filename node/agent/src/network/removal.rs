@@ -1,0 +1,68 @@
+//! Takes the service network off a host: Docker networks, rules, device and process.
+
+use std::io;
+use std::path::Path;
+
+use super::footprint::{self, Footprint};
+use super::settings::TUNNEL_PORT;
+use crate::driver;
+use crate::identity::lock::{DataLock, LockError};
+
+/// Why a part of the service network is still on the host.
+#[derive(Debug, thiserror::Error)]
+pub enum RemovalError {
+    /// The agent would set it up again.
+    #[error("the agent runs (process {0}); stop it first, or restart it with --network off")]
+    AgentRuns(String),
+    /// The data directory cannot be locked.
+    #[error(transparent)]
+    Lock(LockError),
+    /// The container engine keeps a network.
+    #[error("cannot remove the Docker networks: {0}")]
+    Engine(String),
+    /// The rules stay.
+    #[error("cannot remove the firewall rules: {0}")]
+    Firewall(#[from] dunlin_firewall::Error),
+    /// The device or its process stays.
+    #[error("cannot remove the tunnel: {0}")]
+    Tunnel(#[from] dunlin_tunnel::Error),
+    /// The system refused.
+    #[error("cannot remove the service network: {0}")]
+    System(#[from] io::Error),
+}
+
+/// Removes what the agents of a data directory have set up, even if the directory has been deleted since. Running
+/// containers move to the engine's default network.
+///
+/// # Errors
+/// [`RemovalError`]. A second call goes on where the first has failed.
+pub fn remove_network(data: &Path) -> Result<(), RemovalError> {
+    let _lock = data.exists().then(|| DataLock::take(data)).transpose().map_err(|error| match error {
+        LockError::Held { holder, .. } => RemovalError::AgentRuns(holder),
+        LockError::Io { .. } => RemovalError::Lock(error),
+    })?;
+    let footprint = Footprint::load(data).unwrap_or_else(|| Footprint::derive(data, TUNNEL_PORT));
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(remove(footprint, data))
+}
+
+/// Removes the network and the key of a node that never runs from this data directory again.
+pub(crate) async fn remove_for_good(data: &Path) {
+    let Some(footprint) = Footprint::load(data) else { return };
+    let key = footprint::forget_key(data).map_err(RemovalError::from);
+    if let Err(error) = remove(footprint, data).await.and(key) {
+        tracing::error!("{error}; run `dunlin node remove-network`");
+    }
+}
+
+pub(super) async fn remove(footprint: Footprint, data: &Path) -> Result<(), RemovalError> {
+    // The rules go last of the three, so that no container is ever on a bridge without isolation.
+    let networks = driver::remove_docker_networks(footprint).await.map_err(RemovalError::Engine);
+    let data = data.to_owned();
+    let removal = tokio::task::spawn_blocking(move || {
+        dunlin_tunnel::remove(&footprint.device(), &footprint::tunnel_folder(&data))?;
+        networks?;
+        dunlin_firewall::remove(&footprint.firewall())?;
+        Ok(Footprint::forget(&data)?)
+    });
+    removal.await.map_err(io::Error::other)?
+}

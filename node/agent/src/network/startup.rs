@@ -1,0 +1,207 @@
+//! Decides whether this node takes part in the service network, and opens the tunnel if it does.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::PathBuf;
+
+use dunlin_core::contract::NodeEvent;
+use dunlin_firewall::Firewall;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{NodeNetwork, TunnelInfo, TunnelKind};
+use dunlin_tunnel::{Kind, PrivateKey, Tunnel};
+use tokio::sync::{mpsc, watch};
+
+use super::footprint::{self, Footprint};
+use super::settings::{NetworkMode, load_pool};
+use super::worker::{Report, Worker};
+use super::{Active, MTU, Network, removal};
+use crate::dns::resolvers::WorkloadDns;
+use crate::driver::{Drivers, EngineObstacle, NetworkLink};
+use crate::host::clock;
+use crate::settings::Settings;
+
+/// Reports of the worker that wait for the loop.
+const REPORT_QUEUE: usize = 64;
+
+/// Why a node takes no part in the service network.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    /// The operator said so.
+    #[error("the agent runs with --network off")]
+    TurnedOff,
+    /// Nodes on loopback addresses share a machine, whose network they leave alone.
+    #[error("the node's address is a loopback address")]
+    Loopback,
+    /// Containers would not find each other's names.
+    #[error("the agent runs with --workload-dns off")]
+    NoDns,
+    /// The container engine cannot have our networks.
+    #[error(transparent)]
+    Engine(#[from] EngineObstacle),
+    /// A host has one route to a pool, so it has one agent in the network.
+    #[error("another agent on this host has the service network")]
+    OtherAgent,
+    /// An agent with another data directory has left its device.
+    #[error("device {0} is another agent's; run `dunlin node remove-network` with that agent's --data-dir")]
+    OtherDevice(String),
+    /// Rights, `nft` or a kernel module are missing.
+    #[error(transparent)]
+    Firewall(#[from] dunlin_firewall::Error),
+    /// There is no device or no port for the tunnel.
+    #[error(transparent)]
+    Tunnel(#[from] dunlin_tunnel::Error),
+    /// A file or a socket cannot be had.
+    #[error("cannot {action}: {source}")]
+    System {
+        /// What the agent tried.
+        action: &'static str,
+        /// What the system said.
+        source: io::Error,
+    },
+}
+
+/// Why an agent does not start without the service network.
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    /// The operator asked for it.
+    #[error("cannot start the service network: {0}")]
+    Required(Obstacle),
+    /// Its replicas would count as healthy, and nobody would reach them.
+    #[error("this node had the service network and cannot start it: {0}; to go on without it, give --network off")]
+    Lost(Obstacle),
+}
+
+/// Held by the one agent of a network namespace that has the service network. The kernel frees it with the process.
+pub(super) struct HostLock {
+    _socket: UnixDatagram,
+}
+
+impl HostLock {
+    fn take() -> Result<Self, Obstacle> {
+        match SocketAddr::from_abstract_name("dunlin-network").and_then(|name| UnixDatagram::bind_addr(&name)) {
+            Ok(_socket) => Ok(Self { _socket }),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(Obstacle::OtherAgent),
+            Err(source) => Err(Obstacle::System { action: "lock the host's network", source }),
+        }
+    }
+}
+
+/// What a node that takes part has opened.
+struct Opened {
+    lock: HostLock,
+    tunnel: Tunnel,
+    firewall: Firewall,
+    info: TunnelInfo,
+}
+
+impl Network {
+    /// Starts the network of the node at address `own`, or finds out why it has none. Also returns the worker's reports.
+    /// If the node takes part, the first of them is there already and has the host's routes.
+    pub(crate) async fn start(
+        settings: &Settings,
+        me: NodeId,
+        own: IpAddr,
+        drivers: &Drivers,
+    ) -> Result<(Self, mpsc::Receiver<Report>), NetworkError> {
+        let (data, mode, port) = (&settings.data_dir, settings.network.mode, settings.network.port);
+        let (reports, queue) = mpsc::channel(REPORT_QUEUE);
+        let (publisher, applied) = watch::channel(None);
+        let saved = Footprint::load(data);
+        let footprint = saved.map_or_else(|| Footprint::derive(data, port), |saved| saved.with_port(port));
+        let Opened { lock, tunnel, firewall, info } = match open(settings, footprint, saved, own, drivers).await {
+            Ok(opened) => opened,
+            Err(obstacle) => {
+                match (mode, saved) {
+                    (NetworkMode::On | NetworkMode::UserSpace, _) => return Err(NetworkError::Required(obstacle)),
+                    (NetworkMode::Auto, Some(_)) => return Err(NetworkError::Lost(obstacle)),
+                    // Moving containers takes seconds, and a node that is silent so long counts as dead.
+                    (NetworkMode::Off, Some(saved)) => drop(tokio::spawn(turn_off(saved, data.clone(), reports))),
+                    (NetworkMode::Auto | NetworkMode::Off, None) => {}
+                }
+                tracing::info!("no service network: {obstacle}");
+                return Ok((Self { active: Err(obstacle), applied }, queue));
+            }
+        };
+        tracing::info!(device = footprint.device(), port, "the service network's tunnel is open: {}", tunnel.kind());
+        drivers.join_network(NetworkLink { footprint, node: me, applied: applied.clone() });
+        let worker = Worker::new(me, footprint, (tunnel, firewall), load_pool(data), publisher, reports);
+        let (wanted, maps) = watch::channel(None);
+        let active = Active {
+            header: NodeNetwork { tunnel: info, subnets: Vec::new() },
+            wanted,
+            status: worker.status(),
+            worker: tokio::spawn(worker.run(maps)),
+            is_stale: true,
+            publish_at: clock::now(),
+            check_boots_at: clock::now(),
+            _lock: lock,
+        };
+        Ok((Self { active: Ok(active), applied }, queue))
+    }
+}
+
+async fn turn_off(footprint: Footprint, data: PathBuf, reports: mpsc::Sender<Report>) {
+    let event = match removal::remove(footprint, &data).await {
+        Ok(()) => NodeEvent::NetworkRemoved,
+        Err(error) => NodeEvent::NetworkNotRemoved { error: error.to_string() },
+    };
+    let _agent_ends = reports.send(Report::Event(event)).await;
+}
+
+/// Checks everything that can be checked without a change to the host, and then opens the tunnel.
+async fn open(
+    settings: &Settings,
+    footprint: Footprint,
+    saved: Option<Footprint>,
+    own: IpAddr,
+    drivers: &Drivers,
+) -> Result<Opened, Obstacle> {
+    match settings.network.mode {
+        NetworkMode::Off => return Err(Obstacle::TurnedOff),
+        // A node that had the network is on loopback when its host boots before the cable is in.
+        NetworkMode::Auto if own.is_loopback() && saved.is_none() => return Err(Obstacle::Loopback),
+        _ if settings.workload_dns == WorkloadDns::Off => return Err(Obstacle::NoDns),
+        _ => {}
+    }
+    // A restart has no time for the engine's slow answer. The driver checks again whenever it creates a network.
+    if saved.is_none() {
+        drivers.check_engine_for_network().await?;
+    }
+    let settings = settings.clone();
+    let opening = tokio::task::spawn_blocking(move || open_devices(&settings, footprint, saved != Some(footprint)));
+    opening.await.map_err(|error| Obstacle::System { action: "open the tunnel", source: io::Error::other(error) })?
+}
+
+fn open_devices(settings: &Settings, footprint: Footprint, is_new: bool) -> Result<Opened, Obstacle> {
+    let data = &settings.data_dir;
+    dunlin_firewall::check_prerequisites()?;
+    let lock = HostLock::take()?;
+    let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().map(|interface| interface.interface_name);
+    if let Some(device) = interfaces.find(|name| Footprint::is_tunnel(name) && !footprint.owns(name)) {
+        return Err(Obstacle::OtherDevice(device));
+    }
+    let firewall = Firewall::new(footprint.firewall())?;
+    let key = PrivateKey::load_or_create(&footprint::key_file(data))
+        .map_err(|source| Obstacle::System { action: "read or create the key in keys/tunnel", source })?;
+    let public_key = key.public_key().0;
+    let tunnel = Tunnel::open(dunlin_tunnel::Config {
+        device: footprint.device(),
+        key,
+        port: footprint.port,
+        mtu: MTU,
+        directory: footprint::tunnel_folder(data),
+        command: vec![settings.keeper.clone().into(), "tunnel".into()],
+        force_user_space: settings.network.mode == NetworkMode::UserSpace,
+    })?;
+    if is_new && let Err(source) = footprint.save(data) {
+        dunlin_tunnel::remove(&footprint.device(), &footprint::tunnel_folder(data))?;
+        return Err(Obstacle::System { action: "write network/footprint.json", source });
+    }
+    let kind = match tunnel.kind() {
+        Kind::Kernel => TunnelKind::Kernel,
+        Kind::UserSpace(_) => TunnelKind::UserSpace,
+    };
+    Ok(Opened { lock, tunnel, firewall, info: TunnelInfo { public_key, port: footprint.port, kind } })
+}

@@ -1,0 +1,88 @@
+//! What `status` and the metrics show of the service network.
+
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+use dunlin_tunnel::{Kind, PeerStatus, UserSpaceReason};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Network;
+use super::worker::Part;
+
+/// This node's part in the service network.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct ServiceNetworkSight {
+    /// The kind of its WireGuard device: `kernel`, `user-space`, or `off` if the node takes no part.
+    pub(crate) kind: &'static str,
+    /// Why it is of this kind.
+    pub(crate) reason: String,
+    /// The device's name; null without one.
+    pub(crate) device: Option<String>,
+    /// The host's own address in the network; null until it has a subnet.
+    pub(crate) address: Option<String>,
+    /// Why the rules or the tunnel are out of date; null if both are in force.
+    pub(crate) failure: Option<String>,
+    /// Repairs since the agent's start, by part.
+    #[serde(skip)]
+    pub(crate) repairs: Vec<(&'static str, u64)>,
+    #[serde(skip)]
+    pub(crate) peers: Vec<TunnelPeerSight>,
+}
+
+/// The tunnel to one other host.
+pub(crate) struct TunnelPeerSight {
+    pub(crate) node: String,
+    pub(crate) id: String,
+    /// The time of the last handshake, in seconds since 1970.
+    pub(crate) last_handshake: Option<u64>,
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+    pub(crate) is_answering: bool,
+}
+
+impl Network {
+    pub(crate) fn sight(&self) -> ServiceNetworkSight {
+        let status = match &self.active {
+            Ok(active) => active.status.borrow(),
+            Err(obstacle) => {
+                return ServiceNetworkSight { kind: "off", reason: obstacle.to_string(), ..Default::default() };
+            }
+        };
+        let (kind, reason) = match status.kind {
+            Kind::Kernel => ("kernel", "the kernel has WireGuard"),
+            Kind::UserSpace(UserSpaceReason::Forced) => ("user-space", "the agent runs with --network user-space"),
+            Kind::UserSpace(UserSpaceReason::NoKernelSupport) => ("user-space", "the kernel has no WireGuard"),
+            Kind::UserSpace(UserSpaceReason::AlreadyRunning) => {
+                ("user-space", "an earlier agent has started the process")
+            }
+        };
+        let repairs = |part: Part| (part.as_str(), status.repairs.get(&part).copied().unwrap_or_default());
+        ServiceNetworkSight {
+            kind,
+            reason: reason.to_owned(),
+            device: Some(status.device.clone()),
+            address: status.address.map(|address| address.to_string()),
+            failure: status.failures.iter().next().map(|(part, why)| format!("{}: {why}", part.as_str())),
+            repairs: Part::ALL.map(repairs).to_vec(),
+            peers: self.name_peers(&status.peers),
+        }
+    }
+
+    fn name_peers(&self, peers: &[PeerStatus]) -> Vec<TunnelPeerSight> {
+        let by_key: BTreeMap<[u8; 32], &PeerStatus> = peers.iter().map(|peer| (peer.public_key.0, peer)).collect();
+        let map = self.applied.borrow();
+        let named = map.iter().flat_map(|map| &map.hosts).filter_map(|(id, host)| {
+            let peer = by_key.get(&host.tunnel?.public_key)?;
+            Some(TunnelPeerSight {
+                node: host.name.to_string(),
+                id: id.to_string(),
+                last_handshake: peer.last_handshake.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),
+                sent_bytes: peer.sent_bytes,
+                received_bytes: peer.received_bytes,
+                is_answering: peer.is_answering,
+            })
+        });
+        named.collect()
+    }
+}

@@ -1,0 +1,259 @@
+//! Applies maps to the tunnel and the firewall, and repairs both. Every step runs on a thread that may block.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::contract::{NodeEvent, RouteReport};
+use dunlin_firewall::Firewall;
+use dunlin_gossip::id::NodeId;
+use dunlin_network::{HostPlan, NetworkMap};
+use dunlin_tunnel::{Kind, PeerStatus, PublicKey, Tunnel};
+use ipnet::{IpNet, Ipv4Net};
+use tokio::sync::{mpsc, watch};
+use tokio::time::MissedTickBehavior;
+
+use super::footprint::Footprint;
+
+/// How often the worker looks for damage.
+const TICK: Duration = Duration::from_secs(1);
+/// The worker reads the host's routes and the tunnel's counters once in this many ticks.
+const TICKS_PER_SURVEY: u32 = 5;
+
+/// The state that the loop wants.
+#[derive(Clone)]
+pub(super) struct Wanted {
+    pub(super) map: Arc<NetworkMap>,
+    /// The generation of each host's agent. The tunnel calls a peer as soon as that changes.
+    pub(super) boots: BTreeMap<NodeId, u64>,
+}
+
+/// One of the two things that the worker looks after.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Part {
+    Firewall,
+    Tunnel,
+}
+
+impl Part {
+    pub(super) const ALL: [Self; 2] = [Self::Firewall, Self::Tunnel];
+
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Firewall => "firewall",
+            Self::Tunnel => "tunnel",
+        }
+    }
+}
+
+/// What the loop hears from the network.
+#[derive(Debug)]
+pub(crate) enum Report {
+    /// The host's routes, at first and at each change.
+    Routes(RouteReport),
+    /// Something that people should know.
+    Event(NodeEvent),
+    /// The worker has panicked.
+    Crashed,
+}
+
+/// What `status` and the metrics show of the worker.
+#[derive(Debug)]
+pub(super) struct WorkerStatus {
+    pub(super) device: String,
+    pub(super) kind: Kind,
+    pub(super) address: Option<Ipv4Addr>,
+    pub(super) failures: BTreeMap<Part, String>,
+    pub(super) repairs: BTreeMap<Part, u64>,
+    pub(super) peers: Vec<PeerStatus>,
+}
+
+/// A map with this host's plan, and the parts that do not have it yet.
+struct Pending {
+    wanted: Wanted,
+    plan: HostPlan,
+    parts: Vec<Part>,
+}
+
+pub(super) struct Worker {
+    me: NodeId,
+    footprint: Footprint,
+    tunnel: Tunnel,
+    firewall: Firewall,
+    wished_pool: Option<Ipv4Net>,
+    pending: Option<Pending>,
+    /// The routes that the loop has last heard of.
+    routes: Option<Vec<Ipv4Net>>,
+    ticks: u32,
+    applied: watch::Sender<Option<Arc<NetworkMap>>>,
+    status: watch::Sender<WorkerStatus>,
+    reports: mpsc::Sender<Report>,
+}
+
+impl Worker {
+    /// A worker that has reported the host's routes and has changed nothing yet.
+    pub(super) fn new(
+        me: NodeId,
+        footprint: Footprint,
+        (tunnel, firewall): (Tunnel, Firewall),
+        wished_pool: Option<Ipv4Net>,
+        applied: watch::Sender<Option<Arc<NetworkMap>>>,
+        reports: mpsc::Sender<Report>,
+    ) -> Self {
+        let status = watch::Sender::new(WorkerStatus {
+            device: footprint.device(),
+            kind: tunnel.kind(),
+            address: None,
+            failures: BTreeMap::new(),
+            repairs: BTreeMap::new(),
+            peers: Vec::new(),
+        });
+        let (pending, routes) = (None, None);
+        let mut worker =
+            Self { me, footprint, tunnel, firewall, wished_pool, pending, routes, ticks: 0, applied, status, reports };
+        worker.report_routes();
+        worker
+    }
+
+    pub(super) fn status(&self) -> watch::Receiver<WorkerStatus> {
+        self.status.subscribe()
+    }
+
+    /// Works until the sender of `maps` is dropped. Maps that come during a step replace each other.
+    pub(super) async fn run(mut self, mut maps: watch::Receiver<Option<Wanted>>) {
+        let reports = self.reports.clone();
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let wanted = tokio::select! {
+                changed = maps.changed() => match changed {
+                    Ok(()) => maps.borrow_and_update().clone(),
+                    Err(_) => return,
+                },
+                _ = ticks.tick() => None,
+            };
+            let step = tokio::task::spawn_blocking(move || {
+                match wanted {
+                    Some(wanted) => self.follow(wanted),
+                    None => self.tick(),
+                }
+                self
+            });
+            let Ok(worker) = step.await else { return drop(reports.send(Report::Crashed).await) };
+            self = worker;
+        }
+    }
+
+    fn follow(&mut self, wanted: Wanted) {
+        let plan = HostPlan::new(&wanted.map, self.me);
+        self.pending = Some(Pending { wanted, plan, parts: Part::ALL.to_vec() });
+        self.apply_pending();
+    }
+
+    fn apply_pending(&mut self) {
+        let Some(mut pending) = self.pending.take() else { return };
+        let Pending { wanted, plan, parts } = &mut pending;
+        parts.retain(|part| {
+            let outcome = match part {
+                Part::Firewall => self.firewall.apply(plan).map_err(|error| error.to_string()),
+                Part::Tunnel => self.configure_tunnel(plan, &wanted.boots).map_err(|error| error.to_string()),
+            };
+            !self.record_outcome(*part, outcome)
+        });
+        // Containers of one host reach each other without the tunnel, so only missing rules hold their starts up.
+        if !parts.contains(&Part::Firewall) {
+            self.status.send_modify(|status| status.address = plan.address);
+            self.applied.send_replace(Some(Arc::clone(&wanted.map)));
+        }
+        self.pending = Some(pending).filter(|pending| !pending.parts.is_empty());
+    }
+
+    fn configure_tunnel(&mut self, plan: &HostPlan, boots: &BTreeMap<NodeId, u64>) -> Result<(), dunlin_tunnel::Error> {
+        let addresses: Vec<IpAddr> = plan.address.into_iter().map(IpAddr::from).collect();
+        // A host without a subnet may have none because its own routes overlap the pools.
+        let pools = [plan.pools.containers, plan.pools.services].map(IpNet::from);
+        let routes = if addresses.is_empty() { &[][..] } else { &pools };
+        let peer = |peer: &dunlin_network::Peer| dunlin_tunnel::Peer {
+            public_key: PublicKey(peer.public_key),
+            endpoints: peer.endpoints.clone(),
+            subnets: peer.subnets.iter().copied().map(IpNet::from).collect(),
+            is_down: peer.is_down,
+            boot: boots.get(&peer.node).copied().unwrap_or_default(),
+        };
+        self.tunnel.set_peers(&plan.peers.iter().map(peer).collect::<Vec<_>>())?;
+        self.tunnel.set_routes(&addresses, routes)
+    }
+
+    fn tick(&mut self) {
+        let firewall = self.firewall.repair();
+        self.record_repairs(Part::Firewall, firewall);
+        let tunnel = self.tunnel.tick();
+        self.record_repairs(Part::Tunnel, tunnel);
+        self.apply_pending();
+        self.ticks = self.ticks.wrapping_add(1);
+        if self.ticks.is_multiple_of(TICKS_PER_SURVEY) {
+            self.report_routes();
+            // The next tick reports a tunnel that does not answer.
+            let (kind, peers) = (self.tunnel.kind(), self.tunnel.status().unwrap_or_default());
+            self.status.send_modify(|status| (status.kind, status.peers) = (kind, peers));
+        }
+    }
+
+    fn record_repairs(&mut self, part: Part, outcome: Result<Vec<impl ToString>, impl ToString>) {
+        for repair in outcome.iter().flatten() {
+            self.status.send_modify(|status| *status.repairs.entry(part).or_default() += 1);
+            self.tell(NodeEvent::NetworkRepaired { repair: repair.to_string() });
+        }
+        // The outcome of applying the map speaks for a part that still lacks it.
+        if !self.pending.as_ref().is_some_and(|pending| pending.parts.contains(&part)) {
+            self.record_outcome(part, outcome.map(drop).map_err(|error| error.to_string()));
+        }
+    }
+
+    /// Reports a part's first failure and its recovery. Returns true for a success.
+    fn record_outcome(&self, part: Part, outcome: Result<(), String>) -> bool {
+        let mut had_failed = false;
+        self.status.send_modify(|status| {
+            had_failed = status.failures.remove(&part).is_some();
+            status.failures.extend(outcome.clone().err().map(|why| (part, why)));
+        });
+        match &outcome {
+            Ok(()) if had_failed => self.tell(NodeEvent::NetworkRecovered { part: part.as_str() }),
+            Err(why) if !had_failed => self.tell(NodeEvent::NetworkFailed { part: part.as_str(), error: why.clone() }),
+            Ok(()) | Err(_) => {}
+        }
+        outcome.is_ok()
+    }
+
+    fn report_routes(&mut self) {
+        let found = match dunlin_tunnel::find_overlapping_routes(Ipv4Net::default().into()) {
+            Ok(found) => found,
+            Err(error) => return tracing::warn!(%error, "cannot read the host's routes"),
+        };
+        let foreign =
+            found.into_iter().filter(|route| !route.device.as_ref().is_some_and(|name| self.footprint.owns(name)));
+        let mut routes: Vec<Ipv4Net> = foreign
+            .filter_map(|route| match route.destination {
+                IpNet::V4(destination) => Some(destination),
+                IpNet::V6(_) => None,
+            })
+            .collect();
+        routes.sort_unstable();
+        routes.dedup();
+        if self.routes.as_ref() != Some(&routes)
+            && self.report(Report::Routes(RouteReport { routes: routes.clone(), wished_pool: self.wished_pool }))
+        {
+            self.routes = Some(routes);
+        }
+    }
+
+    fn tell(&self, event: NodeEvent) {
+        self.report(Report::Event(event));
+    }
+
+    /// Returns false if the loop is too far behind to take the report.
+    fn report(&self, report: Report) -> bool {
+        self.reports.try_send(report).is_ok()
+    }
+}

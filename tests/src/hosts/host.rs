@@ -1,0 +1,264 @@
+//! One host: a network namespace with a container engine and an agent.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::Ipv4Addr;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+
+use super::{Container, GATEWAY};
+use crate::cluster::{PATIENCE, text};
+use crate::env::dunlin;
+use crate::netns::{may, must, tun};
+use crate::wait::until;
+
+/// Hides the machine's own containerd, which an engine would otherwise share. The engine's mounts go with its namespace.
+const ENGINE: &str = r#"mkdir -p /run/containerd && mount -t tmpfs tmpfs /run/containerd && exec dockerd "$@""#;
+const CGROUPS: &str = "/sys/fs/cgroup";
+
+/// A host. Dropping it kills everything on it.
+#[derive(Debug)]
+pub struct Host {
+    /// The name of its node.
+    pub name: String,
+    /// Its address.
+    pub address: Ipv4Addr,
+    /// Its agent's data directory.
+    pub data: PathBuf,
+    /// The name of its network namespace, and of the control group of its containers.
+    namespace: String,
+    dir: PathBuf,
+    engine: Option<Child>,
+    agent: Option<Child>,
+}
+
+impl Host {
+    pub(super) fn new(tag: &str, number: u8, root: &Path) -> Self {
+        let (name, [a, b, c, _]) = (format!("h{number}"), GATEWAY.octets());
+        let (dir, namespace) = (root.join(&name), format!("{tag}-{name}"));
+        let address = Ipv4Addr::new(a, b, c, number);
+        Self { name, address, data: dir.join("dunlin"), namespace, dir, engine: None, agent: None }
+    }
+
+    /// Makes the namespace, plugs it into the switch, and starts the engine.
+    pub(super) fn boot(&mut self, switch: &str) {
+        let ip =
+            |namespace: &str, words: String| must("ip", &[vec!["-n", namespace], words.split(' ').collect()].concat());
+        let (own, port) = (&self.namespace, &self.name);
+        must("ip", &["netns", "add", own]);
+        ip(switch, format!("link add {port} up master br0 type veth peer name eth0 netns {own}"));
+        ip(own, format!("addr add {}/24 dev eth0", self.address));
+        ip(own, "link set lo up".to_owned());
+        ip(own, "link set eth0 up".to_owned());
+        ip(own, format!("route add default via {GATEWAY}"));
+        fs::create_dir_all(&self.dir).expect("a folder");
+        fs::write(self.dir.join("daemon.json"), "{}").expect("the engine's settings");
+        self.start_engine();
+    }
+
+    fn start_engine(&mut self) {
+        let mut command = self.command("unshare");
+        command.args(["--mount", "sh", "-c", ENGINE, "sh", "--host", &self.engine_address(), "--log-level", "warn"]);
+        let files = [("config-file", "daemon.json"), ("data-root", "docker"), ("exec-root", "run"), ("pidfile", "pid")];
+        for (option, name) in files {
+            command.arg(format!("--{option}")).arg(self.dir.join(name));
+        }
+        command.args([
+            "--exec-opt",
+            "native.cgroupdriver=cgroupfs",
+            "--cgroup-parent",
+            &format!("/{}", self.namespace),
+        ]);
+        self.engine = Some(self.spawn(command, "engine.log"));
+    }
+
+    /// Restarts the engine, which ends its containers.
+    pub fn restart_engine(&mut self) {
+        end(&mut self.engine, Signal::SIGTERM);
+        self.start_engine();
+    }
+
+    pub(super) fn start_agent(&mut self, args: &[&str]) {
+        let mut command = self.command("unshare");
+        // Processes get their own resolv.conf only where mounts are shared, as systemd has them.
+        command.args(["--mount", "--propagation", "shared"]).arg(dunlin()).args(["agent", "--name", &self.name]);
+        command.args(["--advertise", &format!("{}:7400", self.address), "--cpus", "8", "--memory", "8G"]).args(args);
+        self.agent = Some(self.spawn(command, "agent.log"));
+    }
+
+    /// Sends the agent a signal and waits for its end. Its workloads go on.
+    pub fn end_agent(&mut self, signal: Signal) {
+        end(&mut self.agent, signal);
+    }
+
+    /// Waits for the agent to end by itself, and returns its exit code.
+    ///
+    /// # Panics
+    /// If it does not end in time.
+    pub fn wait_for_agent(&mut self) -> Option<i32> {
+        let agent = self.agent.as_mut().expect("a running agent");
+        let status =
+            until("the agent's end", PATIENCE, || agent.try_wait().expect("its state").ok_or_else(String::new));
+        self.agent = None;
+        status.code()
+    }
+
+    fn spawn(&self, mut command: Command, log: &str) -> Child {
+        let log = File::options().create(true).append(true).open(self.dir.join(log)).expect("a log");
+        command.stdout(Stdio::null()).stderr(log).spawn().expect("the program starts")
+    }
+
+    fn engine_address(&self) -> String {
+        format!("unix://{}", self.dir.join("docker.sock").display())
+    }
+
+    /// A program on this host. `ip netns exec` would hide the control groups.
+    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/var/run/netns/{}", self.namespace)).arg(program).stdin(Stdio::null());
+        command
+            .env("DOCKER_HOST", self.engine_address())
+            .env("DUNLIN_DATA_DIR", &self.data)
+            .env_remove("DUNLIN_NETWORK");
+        command
+    }
+
+    /// Runs a program on this host and returns its output.
+    ///
+    /// # Errors
+    /// What the program said, if it failed.
+    pub fn run(&self, program: &str, args: &[&str]) -> Result<String, String> {
+        super::container::output_of(self.command(program).args(args))
+    }
+
+    /// Runs `docker` against this host's engine.
+    ///
+    /// # Errors
+    /// What the command said, if it failed.
+    pub fn docker(&self, args: &[&str]) -> Result<String, String> {
+        self.run("docker", args)
+    }
+
+    /// Runs the command line on this host.
+    ///
+    /// # Panics
+    /// If the binary cannot be started.
+    #[must_use]
+    pub fn dunlin(&self, args: &[&str]) -> Output {
+        self.command(dunlin()).args(args).output().expect("dunlin starts")
+    }
+
+    /// Runs a command with `--json` and reads its document.
+    ///
+    /// # Errors
+    /// What the command said, and the agent's log.
+    pub fn json(&self, args: &[&str]) -> Result<Value, String> {
+        let output = self.dunlin(&[args, &["--json"]].concat());
+        serde_json::from_slice(&output.stdout)
+            .map_err(|_| format!("{args:?}: {}\n{}", text(&output.stderr), self.log()))
+    }
+
+    /// The agent's page of metrics.
+    ///
+    /// # Errors
+    /// The agent does not answer.
+    pub fn metrics(&self) -> Result<String, String> {
+        let mut page = String::new();
+        let read = UnixStream::connect(self.data.join("dunlin.sock")).and_then(|mut socket| {
+            socket.write_all(b"GET /metrics HTTP/1.1\r\nhost: dunlin\r\nconnection: close\r\n\r\n")?;
+            socket.read_to_string(&mut page)
+        });
+        read.map(|_| page).map_err(|error| error.to_string())
+    }
+
+    /// Runs `work` on this host. Sockets that it opens stay there.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
+        tun::within(&self.namespace, work)
+    }
+
+    /// The running container of a replica such as `shop/web.1`.
+    ///
+    /// # Errors
+    /// It does not run on this host.
+    pub fn container(&self, replica: &str) -> Result<Container, String> {
+        let id = self.docker(&["ps", "--quiet", "--filter", &format!("label=dunlin.replica={replica}")])?;
+        let id = id.lines().next().ok_or_else(|| format!("{replica} does not run on {}", self.name))?;
+        Container::read(&self.docker(&["inspect", id])?).ok_or_else(|| format!("{replica} has ended"))
+    }
+
+    /// The processes on this host outside containers, each with its command line.
+    #[must_use]
+    pub fn processes(&self) -> Vec<(Pid, String)> {
+        let listed = Command::new("ip").args(["netns", "pids", &self.namespace]).output();
+        let line = |pid: Pid| text(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).replace('\0', " ");
+        pids(&listed.map(|listed| text(&listed.stdout)).unwrap_or_default()).map(|pid| (pid, line(pid))).collect()
+    }
+
+    /// The last lines of the agent's log.
+    #[must_use]
+    pub fn log(&self) -> String {
+        let all = fs::read_to_string(self.dir.join("agent.log")).unwrap_or_default();
+        let lines: Vec<&str> = all.lines().collect();
+        lines[lines.len().saturating_sub(40)..].join("\n")
+    }
+
+    pub(super) fn engine_log(&self) -> String {
+        fs::read_to_string(self.dir.join("engine.log")).unwrap_or_default()
+    }
+
+    /// The control groups of this host's containers in all hierarchies, each before its parent.
+    fn cgroups(&self) -> Vec<PathBuf> {
+        let folders = |parent: &Path| {
+            let entries = fs::read_dir(parent).into_iter().flatten().flatten();
+            entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect::<Vec<_>>()
+        };
+        let hierarchies = folders(Path::new(CGROUPS)).into_iter().chain([CGROUPS.into()]);
+        let parents = hierarchies.map(|hierarchy| hierarchy.join(&self.namespace)).filter(|parent| parent.is_dir());
+        parents.flat_map(|parent| folders(&parent).into_iter().chain([parent])).collect()
+    }
+
+    /// Kills the agent, the engine and all workloads. It does not panic, since a failed test calls it too.
+    pub(super) fn kill_everything(&mut self) {
+        end(&mut self.agent, Signal::SIGKILL);
+        end(&mut self.engine, Signal::SIGKILL);
+        for _ in 0..500 {
+            let members = |group: &PathBuf| fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+            let contained: String = self.cgroups().iter().map(members).collect();
+            let left: Vec<Pid> = self.processes().into_iter().map(|(pid, _)| pid).chain(pids(&contained)).collect();
+            if left.is_empty() {
+                return;
+            }
+            left.into_iter().for_each(|pid| _ = kill(pid, Signal::SIGKILL));
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.kill_everything();
+        self.cgroups().into_iter().for_each(|group| _ = fs::remove_dir(group));
+        may("ip", &["netns", "del", &self.namespace]);
+    }
+}
+
+/// Reads process ids, one a line. A control group lists a process of another PID namespace as 0.
+fn pids(lines: &str) -> impl Iterator<Item = Pid> {
+    lines.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 1).map(Pid::from_raw)
+}
+
+fn end(child: &mut Option<Child>, signal: Signal) {
+    if let Some(mut child) = child.take() {
+        let _gone = kill(Pid::from_raw(child.id().cast_signed()), signal);
+        let _ended = child.wait();
+    }
+}

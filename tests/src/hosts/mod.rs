@@ -1,0 +1,181 @@
+//! Hosts with a container engine each, for tests of the service network.
+//!
+//! A host is a network namespace with its own `dockerd` and its own agent. A further namespace is the switch between them
+//! and their default gateway. Nothing touches the network of the machine itself.
+
+mod container;
+mod host;
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+pub use container::Container;
+pub use host::Host;
+
+use crate::cluster::{PATIENCE, text};
+use crate::env::{has_namespaces, has_program, left_out};
+use crate::netns::{may, must, tun};
+use crate::wait::until;
+
+/// The address of the hosts' default gateway. It stands for everything outside the cluster.
+pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 79, 0, 254);
+
+/// Keeps the sets of one test process apart.
+static SETS: AtomicU8 = AtomicU8::new(0);
+
+/// A set of hosts. Dropping it ends their processes and removes their namespaces and files.
+#[derive(Debug)]
+pub struct Hosts {
+    /// The hosts, named `h1`, `h2` and so on.
+    pub all: Vec<Host>,
+    switch: String,
+    token: String,
+    root: TempDir,
+}
+
+/// True if this machine can run [`Hosts`]. If not, it notes the test as left out.
+#[must_use]
+pub fn can_run(test: &str) -> bool {
+    let has_programs = ["dockerd", "docker", "nft", "iptables", "nsenter", "busybox"].into_iter().all(has_program);
+    let can = has_namespaces() && has_programs && Path::new("/dev/net/tun").exists();
+    if !can {
+        left_out(test, "it needs root, /dev/net/tun, dockerd, nft, iptables and busybox");
+    }
+    can
+}
+
+impl Hosts {
+    /// Starts this many hosts with their engines, and no agent yet.
+    ///
+    /// # Panics
+    /// If an engine does not come up.
+    #[must_use]
+    pub fn new(count: u8) -> Self {
+        let tag = format!("dunlin-test-{}-{}", std::process::id(), SETS.fetch_add(1, Ordering::Relaxed));
+        let root = TempDir::with_prefix("dunlin-hosts-").expect("a temporary directory");
+        let mut hosts = Self { all: Vec::new(), switch: format!("{tag}-switch"), token: String::new(), root };
+        let switch = hosts.switch.clone();
+        must("ip", &["netns", "add", &switch]);
+        must("ip", &["-n", &switch, "link", "add", "br0", "up", "type", "bridge"]);
+        must("ip", &["-n", &switch, "addr", "add", &format!("{GATEWAY}/24"), "dev", "br0"]);
+        for number in 1..=count {
+            hosts.all.push(Host::new(&tag, number, hosts.root.path()));
+            hosts.all.last_mut().expect("the new host").boot(&switch);
+        }
+        for host in &hosts.all {
+            until("an engine", PATIENCE, || host.docker(&["version"]).map_err(|_| host.engine_log()));
+        }
+        hosts
+    }
+
+    /// Imports a tar archive of a file tree as an image into every engine.
+    ///
+    /// # Panics
+    /// If an engine refuses.
+    pub fn import(&self, name: &str, tree: &Path) {
+        let tree = &tree.display().to_string();
+        std::thread::scope(|scope| {
+            for host in &self.all {
+                scope.spawn(move || host.docker(&["import", tree, name]).expect("docker import"));
+            }
+        });
+    }
+
+    /// Gives every engine the image `busybox`.
+    ///
+    /// # Panics
+    /// Without a static busybox.
+    pub fn import_busybox(&self) {
+        let tree = self.root.path().join("busybox.tar");
+        std::fs::write(&tree, dunlin_test_host::engine::busybox_tree().expect("busybox")).expect("a file");
+        self.import("busybox", &tree);
+    }
+
+    /// Makes a cluster at the first host and starts all agents. `init` and `agent` are further arguments of those commands.
+    ///
+    /// # Panics
+    /// If the nodes do not find each other in time.
+    pub fn form_cluster(&mut self, init: &[&str], agent: &[&str]) {
+        let advertise = format!("{}:7400", self.all[0].address);
+        let made = self.all[0].json(&[&["init", "--name", "h1", "--advertise", &advertise], init].concat());
+        made.expect("init")["token"].as_str().expect("a token").clone_into(&mut self.token);
+        for n in 0..self.all.len() {
+            self.start_agent(n, agent);
+        }
+        for host in &self.all {
+            until("all nodes alive", PATIENCE, || {
+                let rows = host.json(&["nodes"])?;
+                let has_engine =
+                    |row: &&Value| row["state"] == "alive" && row["drivers"].to_string().contains("docker");
+                let alive = rows.as_array().into_iter().flatten().filter(has_engine).count();
+                if alive == self.all.len() { Ok(()) } else { Err(format!("{rows}\n{}", host.log())) }
+            });
+        }
+    }
+
+    /// Starts a host's agent and does not wait for it.
+    pub fn start_agent(&mut self, n: usize, args: &[&str]) {
+        let seed = format!("{}:7400", self.all[0].address);
+        let join = if n == 0 { &[][..] } else { &["--join", &seed, "--token", &self.token] };
+        self.all[n].start_agent(&[join, args].concat());
+    }
+
+    /// Writes a Compose file and returns its path. `${DUNLIN}` becomes the path of the binary.
+    ///
+    /// # Panics
+    /// If it cannot be written.
+    #[must_use]
+    pub fn write_file(&self, name: &str, compose: &str) -> PathBuf {
+        let file = self.root.path().join(format!("{name}.yaml"));
+        std::fs::write(&file, compose.replace("${DUNLIN}", &crate::env::dunlin().display().to_string()))
+            .expect("a file");
+        file
+    }
+
+    /// Deploys files as a stack at the first host, and waits until it is ready. Returns what the command printed.
+    ///
+    /// # Panics
+    /// If the deploy fails.
+    pub fn deploy_files(&self, stack: &str, files: &[&Path]) -> String {
+        let mut args = vec!["deploy", "--stack", stack, "--wait", "--timeout", "240"];
+        args.extend(files.iter().flat_map(|file| ["-f", file.to_str().expect("a readable path")]));
+        let Output { status, stdout, stderr } = self.all[0].dunlin(&args);
+        let said = text(&stdout) + &text(&stderr);
+        assert!(status.success(), "{said}\n{}", text(&self.all[0].dunlin(&["ps"]).stdout));
+        said
+    }
+
+    /// Deploys the text of one Compose file as [`Self::deploy_files`] does.
+    pub fn deploy(&self, stack: &str, compose: &str) -> String {
+        self.deploy_files(stack, &[&self.write_file(stack, compose)])
+    }
+
+    /// Cuts a host's link and kills everything on it, as a power cut does.
+    pub fn cut_power(&mut self, n: usize) {
+        must("ip", &["-n", &self.switch, "link", "set", &self.all[n].name, "down"]);
+        self.all[n].kill_everything();
+    }
+
+    /// Runs `work` at the gateway. Sockets that it opens stay there.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    pub fn at_gateway<T: Send>(&self, work: impl FnOnce() -> std::io::Result<T> + Send) -> std::io::Result<T> {
+        tun::within(&self.switch, work)
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.all.iter().for_each(|host| eprintln!("--- the agent of {}\n{}", host.name, host.log()));
+        }
+        self.all.clear();
+        may("ip", &["netns", "del", &self.switch]);
+    }
+}

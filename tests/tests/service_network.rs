@@ -1,0 +1,13 @@
+//! The service network on hosts with a real container engine each. A cluster takes long to set up, so each test makes
+//! many checks, and each check is a function that names what it proves.
+
+#[path = "service_network/application.rs"]
+mod application;
+#[path = "service_network/lifecycle.rs"]
+mod lifecycle;
+#[path = "service_network/reach.rs"]
+mod reach;
+#[path = "service_network/support.rs"]
+mod support;
+#[path = "service_network/upgrade.rs"]
+mod upgrade;

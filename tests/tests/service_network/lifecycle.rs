@@ -1,0 +1,147 @@
+//! What the network survives, and what stays when it is removed.
+
+use std::net::TcpStream;
+
+use dunlin_tests::cluster::{PATIENCE, text};
+use dunlin_tests::hosts::{Container, Hosts, can_run};
+use dunlin_tests::wait::until;
+use nix::sys::signal::{Signal, kill};
+
+use super::support::*;
+
+const NOTHING: [String; 0] = [];
+/// With the user-space device a process of ours carries the connections, which is the harder case.
+const USER_SPACE: [&str; 2] = ["--network", "user-space"];
+
+#[test]
+fn network_survives_restarts_and_leaves_nothing_when_removed() {
+    if !can_run("network_survives_restarts_and_leaves_nothing_when_removed") {
+        return;
+    }
+    let mut hosts = Hosts::new(2);
+    hosts.import_busybox();
+    hosts.form_cluster(&[], &USER_SPACE);
+    let compose = [
+        server("client", "h1", "ports: ['8080:80']"),
+        server("db", "h2", ""),
+        server("alone", "h2", "networks: [own]"),
+    ];
+    hosts.deploy("shop", &format!("networks: {{own: {{}}}}\nservices:\n{}", compose.concat()));
+    let client = container(&hosts.all[0], "shop/client.1");
+    expect_page(&client, "http://db/", "db");
+
+    connections_survive_the_agents(&mut hosts, &client);
+    rules_return_after_a_flush(&hosts, &client);
+    tunnel_returns_after_its_process_is_killed(&hosts, &client);
+    network_returns_after_an_engine_restart_and_a_prune(&mut hosts, &client);
+    second_agent_on_a_host_stays_off(&hosts);
+    agent_does_not_lose_the_network_silently(&mut hosts);
+    wiped_host_joins_again(&mut hosts);
+    removed_node_leaves_nothing(&mut hosts);
+    removal_leaves_nothing_and_containers_run_on(&mut hosts);
+}
+
+fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
+    let own = std::process::id().to_string();
+    hosts.all[0].run("prlimit", &["--pid", &own, "--nofile=4096:"]).expect("room for the sockets");
+    let listener = listen(&container(&hosts.all[1], "shop/db.1"), 9000);
+    let connections = Connections::open(client, (resolve_one(client, "db"), 9000).into(), &listener, 1_000);
+    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+        for n in 0..2 {
+            let what = format!("{signal} at host {n}");
+            hosts.all[n].end_agent(signal);
+            connections.exchange().unwrap_or_else(|error| panic!("without an agent, after {what}: {error}"));
+            hosts.start_agent(n, &USER_SPACE);
+            until("the first map", PATIENCE, || {
+                connections.exchange().unwrap_or_else(|error| panic!("during the start, after {what}: {error}"));
+                let status = hosts.all[n].json(&["status"])?["service_network"].clone();
+                if status["address"].is_string() { Ok(()) } else { Err(status.to_string()) }
+            });
+            connections.exchange().unwrap_or_else(|error| panic!("with the new agent, after {what}: {error}"));
+        }
+    }
+}
+
+fn rules_return_after_a_flush(hosts: &Hosts, client: &Container) {
+    for host in &hosts.all {
+        host.run("nft", &["flush", "ruleset"]).expect("nft");
+        expect_event(host, "service network repaired");
+    }
+    expect_page(client, "http://db/", "db");
+    assert!(!can_connect(client, (address(&container(&hosts.all[1], "shop/alone.1")), 80)), "isolation is back");
+}
+
+fn tunnel_returns_after_its_process_is_killed(hosts: &Hosts, client: &Container) {
+    let mut processes = hosts.all[1].processes().into_iter();
+    let (pid, _) = processes.find(|(_, line)| line.contains(" tunnel ")).expect("the tunnel's process");
+    kill(pid, Signal::SIGKILL).expect("it is killed");
+    expect_page(client, "http://db/", "db");
+}
+
+fn network_returns_after_an_engine_restart_and_a_prune(hosts: &mut Hosts, client: &Container) {
+    let host = &mut hosts.all[1];
+    let before = container(host, "shop/db.1");
+    host.end_agent(Signal::SIGTERM);
+    host.restart_engine();
+    let pruned = until("the engine", PATIENCE, || host.docker(&["network", "prune", "--force"]));
+    assert!(pruned.contains("dunlin-"), "{pruned}");
+    hosts.start_agent(1, &USER_SPACE);
+    expect_page(client, "http://db/", "db");
+    assert_ne!(container(&hosts.all[1], "shop/db.1").id, before.id);
+
+    // The flush has taken the engine's own rules too. It puts them back now, under a running agent.
+    hosts.all[0].restart_engine();
+    until("a new client that reaches the other host", PATIENCE, || {
+        hosts.all[0].container("shop/client.1")?.fetch("http://db/")
+    });
+}
+
+fn second_agent_on_a_host_stays_off(hosts: &Hosts) {
+    let (host, data) = (&hosts.all[1], tempfile::tempdir().expect("a directory"));
+    let data = data.path().to_str().expect("a readable path");
+    assert!(host.dunlin(&["--data-dir", data, "init"]).status.success());
+    let (bind, dns) = (format!("{}:7500", host.address), "127.0.0.1:7553");
+    let refused = host.dunlin(&["--data-dir", data, "agent", "--bind", &bind, "--dns", dns, "--network", "on"]);
+    assert!(text(&refused.stderr).contains("another agent on this host"), "{}", text(&refused.stderr));
+}
+
+fn agent_does_not_lose_the_network_silently(hosts: &mut Hosts) {
+    hosts.all[1].end_agent(Signal::SIGTERM);
+    hosts.start_agent(1, &["--workload-dns", "off"]);
+    assert_eq!(hosts.all[1].wait_for_agent(), Some(1));
+    assert!(hosts.all[1].log().contains("this node had the service network"), "{}", hosts.all[1].log());
+}
+
+fn wiped_host_joins_again(hosts: &mut Hosts) {
+    let old = container(&hosts.all[1], "shop/db.1");
+    assert!(hosts.all[0].dunlin(&["node", "rm", "h2", "--ack", "1"]).status.success());
+    std::fs::remove_dir_all(&hosts.all[1].data).expect("the wipe");
+    hosts.start_agent(1, &USER_SPACE);
+    expect_page(&container(&hosts.all[0], "shop/client.1"), "http://db/", "db");
+    let network = old.networks.keys().next().expect("its network");
+    let has_old = || hosts.all[1].docker(&["network", "inspect", network]).is_ok_and(|said| said.contains(&old.id));
+    expect("the former node's network", &false, has_old);
+}
+
+fn removed_node_leaves_nothing(hosts: &mut Hosts) {
+    let key = hosts.all[1].data.join("keys/tunnel");
+    assert!(key.exists());
+    assert!(hosts.all[0].dunlin(&["node", "rm", "h2", "--ack", "1"]).status.success());
+    assert_eq!(hosts.all[1].wait_for_agent(), Some(1));
+    assert_eq!(traces_of_network(&hosts.all[1]), NOTHING);
+    assert!(!key.exists());
+}
+
+fn removal_leaves_nothing_and_containers_run_on(hosts: &mut Hosts) {
+    let host = &mut hosts.all[0];
+    let before = container(host, "shop/client.1");
+    assert!(text(&host.dunlin(&["node", "remove-network"]).stderr).contains("the agent runs"));
+    host.end_agent(Signal::SIGTERM);
+    assert_ne!(traces_of_network(host), NOTHING);
+    let removed = host.dunlin(&["node", "remove-network"]);
+    assert!(removed.status.success(), "{}", text(&removed.stderr));
+    assert_eq!(traces_of_network(host), NOTHING);
+    assert_eq!(container(host, "shop/client.1").id, before.id);
+    let published = (host.address, 8080).into();
+    hosts.at_gateway(|| TcpStream::connect_timeout(&published, ARRIVES)).expect("its published port");
+}
