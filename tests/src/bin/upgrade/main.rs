@@ -2,7 +2,7 @@
 //! host goes from the one to the other and back without a workload noticing.
 //!
 //! `cargo run --release -p dunlin-tests --bin upgrade -- PREVIOUS [CURRENT]` takes the two programs (CURRENT: that of this
-//! build) and exits with 1 at the first thing that does not come true. `.ci/previous` builds the previous one from git;
+//! build) and exits with 1 at the first thing that does not come true. `.ci/previous` builds the released one from git;
 //! `.ci/nightly` runs both.
 
 use std::collections::BTreeSet;

@@ -1,0 +1,215 @@
+//! Data directories that agents of earlier builds wrote open whole with today's code. `tests/fixtures/make` made them.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+
+use dunlin_agent::disk::Disk;
+use dunlin_gossip::model::{
+    Allocation, Failure, Finish, Home, Mode, NodeHeader, NodeOrders, Origin, PortRange, Preemptible, Refusal, Removal,
+    Rollout, RosterEntry, Service, StackManifest, Strategy, Token, VoterList, Workload,
+};
+use dunlin_gossip::state::Away;
+use dunlin_gossip::state::hours::{Hours, Settled};
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{Kind, Record, codec};
+use dunlin_net::{Credentials, NodeKeys};
+use dunlin_tests::cluster::{Cluster, PATIENCE};
+use dunlin_tests::env::{has_namespaces, left_out};
+use dunlin_tests::wait::until;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// The release of format version 1.
+const RELEASED: &str = "395752e";
+/// The last build before the extension section. It added `host_ip`, host addresses and origins.
+const LAST_WITH_TAILS: &str = "412cbeb";
+const FIXTURES: [&str; 2] = [RELEASED, LAST_WITH_TAILS];
+
+fn unpack(name: &str) -> TempDir {
+    let folder = TempDir::new().unwrap();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{name}.tar.gz"));
+    let tar = Command::new("tar").arg("--no-same-owner").arg("-xzf").arg(archive).current_dir(&folder).status();
+    assert!(tar.unwrap().success());
+    folder
+}
+
+/// The records of a fixture's state file.
+struct Stored(Vec<Record>);
+
+impl Stored {
+    fn open(name: &str) -> Self {
+        let folder = unpack(name);
+        let data = folder.path().join("data");
+        assert!(NodeKeys::load(&data).unwrap().is_some());
+        let cluster = Credentials::load(&data).unwrap().expect("credentials").cluster;
+        let (_disk, loaded) = Disk::open(&data, cluster, Wall(0), 0).unwrap();
+        assert_eq!(loaded.skipped, [""; 0]);
+        Self(loaded.records)
+    }
+
+    fn values<T: DeserializeOwned>(&self, kind: Kind) -> Vec<T> {
+        let records = self.0.iter().filter(|record| record.id().kind == kind);
+        records.filter_map(Record::payload).map(|payload| codec::decode(payload).unwrap()).collect()
+    }
+
+    fn only<T: DeserializeOwned + Debug>(&self, kind: Kind) -> T {
+        let [value] = self.values(kind).try_into().expect("one record of this kind");
+        value
+    }
+
+    fn service(&self, key: &str) -> Service {
+        let is_it = |record: &&Record| record.id().kind == Kind::SERVICE && *record.id().key == *key.as_bytes();
+        self.0.iter().find(is_it).and_then(Record::read_as).expect("the service")
+    }
+
+    fn first_header(&self) -> NodeHeader {
+        let headers = self.values::<NodeHeader>(Kind::HEADER);
+        headers.into_iter().find(|header| header.name.as_str() == "n1").expect("the header of n1")
+    }
+}
+
+fn address(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
+fn encoded_again<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Option<Vec<u8>> {
+    codec::decode::<T>(payload).ok().as_ref().map(codec::encode)
+}
+
+#[test]
+fn every_record_decodes_and_encodes_to_the_same_bytes() {
+    for name in FIXTURES {
+        let stored = Stored::open(name);
+        assert!(stored.0.len() > 20, "{name} has {} records", stored.0.len());
+        for (record, payload) in stored.0.iter().filter_map(|record| Some((record, record.payload()?))) {
+            let again = match record.id().kind {
+                Kind::STACK => encoded_again::<StackManifest>,
+                Kind::SERVICE | Kind::REVISION => encoded_again::<Service>,
+                Kind::TOKEN => encoded_again::<Token>,
+                Kind::NODE_ORDERS => encoded_again::<NodeOrders>,
+                Kind::ROLLOUT => encoded_again::<Rollout>,
+                Kind::FAILURE => encoded_again::<Failure>,
+                Kind::VOTERS => encoded_again::<VoterList>,
+                Kind::FINISH => encoded_again::<Finish>,
+                Kind::VOLUME => encoded_again::<Home>,
+                Kind::ORIGIN => encoded_again::<Origin>,
+                Kind::HEADER => encoded_again::<NodeHeader>,
+                Kind::ALLOCATION => encoded_again::<Allocation>,
+                Kind::REFUSAL => encoded_again::<Refusal>,
+                Kind::HOURS => encoded_again::<Hours>,
+                Kind::AWAY | Kind::MISSED => encoded_again::<Away>,
+                Kind::ROSTER => encoded_again::<RosterEntry>,
+                Kind::REMOVAL => encoded_again::<Removal>,
+                Kind::SETTLED => encoded_again::<Settled>,
+                _ => panic!("{name}: this test has no type for {record:?}"),
+            };
+            assert_eq!(again(payload).as_deref(), Some(payload), "{name}: {record:?}");
+        }
+    }
+}
+
+#[test]
+fn services_have_the_fields_of_their_compose_file() {
+    for stored in FIXTURES.map(Stored::open) {
+        let web = stored.service("shop/web").spec;
+        assert_eq!(web.environment["GREETING"], "hello");
+        assert_eq!(web.labels["tier"], "front");
+        assert_eq!((web.pids_limit, web.firm_cpu, web.firm_memory), (50, true, false));
+        assert_eq!(web.naming.ttl, 5);
+        assert_eq!(web.depends_on[0].service.as_str(), "db");
+        assert!(web.restarted_ms > 0);
+        assert_eq!((web.placing.strategy, web.placing.max_per_node), (Strategy::Spread, Some(2)));
+        assert_eq!(web.placing.spread, ["zone"]);
+        assert_eq!(web.placing.devices[0].milli, 250);
+        assert_eq!(web.placing.affinities[0].weight, Some(3));
+        assert_eq!(web.placing.skews[0].most, 2);
+        assert_eq!(web.placing.tolerations[0].key.as_deref(), Some("old"));
+        assert_eq!((web.placing.preemptible, web.placing.stays), (Preemptible::Never, true));
+
+        let db = stored.service("shop/db").spec;
+        assert!(matches!(&db.workload, Workload::Docker(image) if image.image == "busybox:fixture"));
+        assert_eq!(db.workload.mounts()[0].target, "/data");
+        assert_eq!(db.port_ranges, [PortRange { port: 1, first: 18_000, last: 18_100 }]);
+        assert_eq!(db.local_ports, [2]);
+
+        assert!(matches!(stored.service("shop/migrate").mode, Mode::Job(_)));
+        assert!(matches!(stored.service("shop/report").mode, Mode::Cron(_)));
+    }
+}
+
+#[test]
+fn cluster_has_its_nodes_tokens_orders_and_volume() {
+    for stored in FIXTURES.map(Stored::open) {
+        let manifest: StackManifest = stored.only(Kind::STACK);
+        assert_eq!(manifest.services.len(), 5);
+        assert!(manifest.rollouts.keys().any(|service| service.as_str() == "web"));
+        let header = stored.first_header();
+        assert_eq!(header.second_address, Some(address("fd00::1")));
+        assert_eq!((header.supply.further.pids, header.supply.devices[0].count), (1_000, 2));
+        let orders: NodeOrders = stored.only(Kind::NODE_ORDERS);
+        assert_eq!((orders.labels["disk"].as_str(), orders.taints[0].key.as_str()), ("ssd", "old"));
+        let tokens = stored.values::<Token>(Kind::TOKEN);
+        assert!(tokens.iter().any(|token| token.label == "attic" && token.uses == Some(3)));
+        assert!(stored.only::<Removal>(Kind::REMOVAL).token.is_some());
+        let home: Home = stored.only(Kind::VOLUME);
+        assert_eq!((home.name, home.vacant), (Some(header.name), false));
+        assert!(stored.only::<Finish>(Kind::FINISH).succeeded);
+        let allocations = stored.values::<Allocation>(Kind::ALLOCATION);
+        assert!(allocations.iter().filter_map(|alloc| alloc.held.as_ref()).any(|held| held.devices.len() == 1));
+    }
+}
+
+#[test]
+fn fields_added_after_the_release_are_there() {
+    let stored = Stored::open(LAST_WITH_TAILS);
+    assert_eq!(stored.service("shop/db").spec.host_ips.of("5432"), [address("192.0.2.1")]);
+    assert!(stored.first_header().host_addresses.all.contains(&address("192.0.2.2")));
+    assert_eq!(stored.only::<Origin>(Kind::ORIGIN).folder, "/srv/shop");
+}
+
+#[test]
+fn json_of_a_specification_keeps_the_shape_that_was_served() {
+    for name in FIXTURES {
+        let served = std::fs::read(unpack(name).path().join("served.json")).unwrap();
+        let served: Value = serde_json::from_slice(&served).unwrap();
+        let rows = served["services"].as_array().unwrap();
+        assert_eq!(rows.len(), 5);
+        for row in rows {
+            let service: Service = serde_json::from_value(row["service"].clone()).unwrap();
+            let mut today = serde_json::to_value(service).unwrap();
+            if name == RELEASED {
+                today["spec"]["later"].as_object_mut().unwrap().remove("host_ips");
+            }
+            assert_eq!(today, row["service"]);
+        }
+    }
+}
+
+/// The agent renews the node's certificate at its start, so the age of a fixture does not matter.
+#[test]
+fn agent_starts_on_each_fixture_and_lists_its_services() {
+    if !has_namespaces() {
+        return left_out("agent_starts_on_each_fixture_and_lists_its_services", "network namespaces need root");
+    }
+    let mut cluster = Cluster::start_on_network(1);
+    for name in FIXTURES {
+        cluster.kill_node(0);
+        let folder = unpack(name);
+        std::fs::remove_dir_all(&cluster.nodes[0].dir).unwrap();
+        std::fs::rename(folder.path().join("data"), &cluster.nodes[0].dir).unwrap();
+        cluster.start_agent_with(0, &[("DOCKER_HOST", "unix:///nonexistent/docker.sock")]);
+        let node = &cluster.nodes[0];
+        let rows = until("the agent to answer", PATIENCE, || node.json(&["services"]).map_err(|_| node.log()));
+        let names: BTreeSet<&str> = rows.as_array().unwrap().iter().filter_map(|row| row["service"].as_str()).collect();
+        assert_eq!(
+            Vec::from_iter(names),
+            ["shop/broken", "shop/db", "shop/migrate", "shop/report", "shop/web"],
+            "{rows}"
+        );
+    }
+}
