@@ -28,6 +28,7 @@ pub(crate) mod p6_at_most_one;
 pub(crate) mod p7_share;
 pub(crate) mod p8_answers;
 pub(crate) mod p8_honest_names;
+mod service_network;
 pub(crate) mod state;
 pub(crate) mod truth;
 
@@ -161,6 +162,7 @@ impl World {
         }
         self.checks.turn = (self.checks.turn + 1) % self.hosts.len().max(1);
         p8_honest_names::check_all(self, u32::try_from(self.checks.turn).unwrap_or(0));
+        service_network::check(self);
         let busy = self.checks.membership_since.is_some() || self.checks.state_since.is_some();
         let pause = if busy { BUSY_PAUSE } else { 500 * MS };
         // Where everything is off, nothing changes before the next event.
@@ -181,6 +183,7 @@ impl World {
         p5_jobs::check(self)?;
         p5_rollouts::check(self)?;
         p8_honest_names::are_whole(self)?;
+        service_network::is_whole(self)?;
         p11_removed::check(self)
     }
 

@@ -8,7 +8,7 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::Duration;
 
-use crate::scenario::ServiceLine;
+use crate::scenario::{Scenario, ServiceLine};
 use crate::world::queue::Nanos;
 use crate::world::workload::Behaviour;
 
@@ -77,17 +77,18 @@ fn modelled(model: &Service, behaviour: &Behaviour, replicas: u32) -> Service {
 
 /// What the file of the stack says at this version and moment, and how many replicas of each service.
 pub(crate) fn file(
-    lines: &[ServiceLine],
+    scenario: &Scenario,
     (version, at): (u64, Nanos),
     hosts: u32,
 ) -> (BTreeMap<ServiceName, Service>, BTreeMap<ServiceKey, u32>) {
     let (mut services, mut counts) = (BTreeMap::new(), BTreeMap::new());
-    for line in lines {
+    for line in &scenario.services {
         let Some(key) = service_key(&line.name) else { continue };
         let replicas = line.replicas_at(at, hosts);
         services.insert(key.service.clone(), service(line, version, replicas));
         counts.insert(key, replicas);
     }
+    scenario.service_network.iter().for_each(|network| network.containerize(&mut services));
     (services, counts)
 }
 

@@ -125,7 +125,7 @@ impl World {
                 self.operator.next_version();
             }
             let version = self.operator.versions;
-            let (services, counts) = file(&scenario.services, (version, self.now), hosts);
+            let (services, counts) = file(&scenario, (version, self.now), hosts);
             let mode = |key: &ServiceKey| services.get(&key.service).map(|service| service.mode);
             self.truth.written(mode);
             if at.len() == 1 {

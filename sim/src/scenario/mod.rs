@@ -18,6 +18,7 @@ mod parse;
 mod parse_action;
 pub(crate) mod policy;
 mod schedule;
+mod service_network;
 mod waves;
 mod when;
 mod write;
@@ -43,6 +44,7 @@ pub use outages::Outages;
 pub use parse::{is_compose, parse, parse_with};
 pub(crate) use parse::{read_conditions, read_limits, read_node, read_service, read_time};
 pub use policy::RolloutWord;
+pub use service_network::ServiceNetwork;
 pub use waves::WaveLine;
 pub(crate) use waves::read_waves;
 pub use when::When;
@@ -123,6 +125,11 @@ const BUILT_IN: &[(&str, &str)] = &[
     ("one-way", include_str!("../../scenarios/one-way.yaml")),
     ("lossy-host", include_str!("../../scenarios/lossy-host.yaml")),
     ("stalled-accusers", include_str!("../../scenarios/stalled-accusers.yaml")),
+    ("network-joins", include_str!("../../scenarios/network-joins.yaml")),
+    ("network-split", include_str!("../../scenarios/network-split.yaml")),
+    ("network-exhausted", include_str!("../../scenarios/network-exhausted.yaml")),
+    ("network-upgrade", include_str!("../../scenarios/network-upgrade.yaml")),
+    ("network-large", include_str!("../../scenarios/network-large.yaml")),
     ("churn-trace", include_str!("../../scenarios/churn-trace.yaml")),
 ];
 
@@ -164,6 +171,8 @@ pub struct Scenario {
     pub rebalance: u32,
     /// The network at the beginning.
     pub network: Conditions,
+    /// The service network; none means that no host takes part and all services are processes.
+    pub service_network: Option<ServiceNetwork>,
     /// Whether some hosts act on its deploys before the others; none: all at once.
     pub waves: Option<WaveLine>,
     /// The services of the one stack that it deploys.

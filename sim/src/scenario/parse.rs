@@ -12,15 +12,15 @@ use super::matrix::{Matrix, Unit};
 use super::parse_action::timeline;
 use super::yaml::{Known, Map, Reader, Value, document, no_files, small, value};
 use super::{
-    Limits, MAX_HOSTS, NodeLine, Ordered, Recorded, Scenario, ServiceLine, Start, WaveLine, When, Zones, compose,
-    lists, model, node, policy,
+    Limits, MAX_HOSTS, NodeLine, Ordered, Recorded, Scenario, ServiceLine, ServiceNetwork, Start, WaveLine, When,
+    Zones, compose, lists, model, node, policy,
 };
 use crate::world::net::Conditions;
 use crate::world::queue::{MS, Nanos};
 use crate::world::workload::Behaviour;
 
 const KEYS: &str = "name, about, hosts, nodes, start, zones, capacity, skew, drift-ppm, forget, rebalance, network, \
-                    waves, compose, services, tasks, timeline, churn, settle, limits, end, faults-may-miss, recorded";
+                    service-network, waves, compose, services, tasks, timeline, churn, settle, limits, end, faults-may-miss, recorded";
 
 /// Reads a scenario that names no other files.
 ///
@@ -64,6 +64,7 @@ pub fn parse_with(file: &str, text: &str, reader: Reader<'_>) -> Result<Scenario
         drift_ppm: map.maybe("drift-ppm", 0, |v| v.number())?.min(10_000),
         forget: map.maybe("forget", None, |v| v.time().map(Some))?,
         rebalance: map.maybe("rebalance", 0, |v| small(&v))?,
+        service_network: map.maybe("service-network", None, |v| ServiceNetwork::read(v.knowing(&known)).map(Some))?,
         waves: waves.or(asked),
         services,
         timeline: map.maybe("timeline", Vec::new(), |v| timeline(v.knowing(&known), &network))?,

@@ -42,6 +42,7 @@ impl Scenario {
             line("rebalance", self.rebalance.to_string());
         }
         line("network", conditions(&self.network, &Conditions::default()));
+        self.service_network.iter().for_each(|network| line("service-network", network.text()));
         if let Some(waves) = self.waves {
             line("waves", waves.text());
         }

@@ -94,6 +94,7 @@ impl Story {
             drift_ppm: 0,
             forget: None,
             rebalance: 0,
+            service_network: None,
             waves: None,
             network: Conditions::default(),
             services: Vec::new(),

@@ -150,6 +150,7 @@ impl Draw {
             drift_ppm: self.pick(&[0, 0, 100, 5_000]),
             forget: None,
             rebalance: [0, 0, 6, 60][usize::try_from(Seed(seed).split("rebalance").rng().below(4)).unwrap_or(0)],
+            service_network: None,
             waves: None,
             network,
             services,

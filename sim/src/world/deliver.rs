@@ -53,7 +53,10 @@ impl World {
                 self.drive(no, command);
             }
             Output::Names(change) => self.names(no, *change),
-            Output::NetworkChanged => {}
+            Output::NetworkChanged => {
+                let host = &mut self.hosts[no as usize];
+                host.network.apply_map(host.power);
+            }
             Output::Event(event) => self.core_event(no, &event),
         }
     }

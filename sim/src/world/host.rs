@@ -19,6 +19,7 @@ use crate::scenario::Scenario;
 use crate::world::clock::Clock;
 use crate::world::disk::Disk;
 use crate::world::event::Event;
+use crate::world::host_network::HostNetwork;
 use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Processes;
@@ -86,6 +87,7 @@ pub(crate) struct Host {
     pub(crate) wire: WireVersion,
     pub(crate) disk: Disk,
     pub(crate) processes: Processes,
+    pub(crate) network: HostNetwork,
     pub(crate) rng: Rng,
     /// When the last one ended, until the next one starts.
     pub(crate) ended: Option<Nanos>,
@@ -150,6 +152,7 @@ impl Host {
             wire: WireVersion::CURRENT,
             disk: Disk::default(),
             processes: Processes::default(),
+            network: HostNetwork::new(scenario),
             rng: own.split("chance").rng(),
             node: None,
             ended: None,
@@ -283,7 +286,7 @@ impl Host {
         NodeConfig {
             me: self.id,
             cluster,
-            header: NodeHeader {
+            header: self.network.complete(NodeHeader {
                 addresses: vec![SocketAddr::new(self.address, 7400)],
                 service_address: self.address,
                 labels: self.labels.clone().into(),
@@ -294,7 +297,7 @@ impl Host {
                 certificate: Default::default(),
                 supply: self.supply.clone(),
                 ..NodeHeader::named(self.name.clone())
-            },
+            }),
             wire: self.wire,
             timing: self.timing,
             port_range: 20_000..=29_999,

@@ -1,5 +1,6 @@
 //! A world: hosts, network and time. Events happen in order of (time, sequence); nothing else moves.
 
+mod agent;
 pub(crate) mod backlog;
 pub(crate) mod boot;
 pub(crate) mod by_id;
@@ -9,6 +10,7 @@ pub(crate) mod disk;
 pub(crate) mod event;
 pub(crate) mod host;
 pub(crate) mod host_names;
+pub(crate) mod host_network;
 pub(crate) mod host_set;
 pub(crate) mod initial_orders;
 pub(crate) mod join_queue;
@@ -20,7 +22,7 @@ pub(crate) mod workload;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use dunlin_core::contract::{DriverEvent, Exit, Input, NodeConfig, Outputs};
+use dunlin_core::contract::{Exit, Input, NodeConfig, Outputs};
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::hash::mix;
 use dunlin_gossip::id::ClusterId;
@@ -233,13 +235,7 @@ impl World {
                     self.feed(host, Input::Driver(event));
                 }
             }
-            Event::Adopt { host, boot } => {
-                if self.hosts[host as usize].boot == boot {
-                    self.hosts[host as usize].adopted = boot;
-                    let found = self.hosts[host as usize].processes.adoptable();
-                    self.feed(host, Input::Driver(DriverEvent::Adopted(found)));
-                }
-            }
+            Event::Adopt { host, boot } => self.adopt(host, boot),
             Event::AgentStarts { host, power } => self.agent_starts(host, power),
             Event::Step(index) => self.step(index),
             Event::Visit { line, tries } => self.visit(line, tries),
@@ -359,6 +355,7 @@ impl World {
         host.boot += 1;
         host.disk.failed = false;
         host.asked.clear();
+        host.network.start_agent(&self.scenario, no, self.now);
         let (now, wall) = (host.clock.local(self.now), host.clock.wall(self.now));
         let seed = self.seed.split("node").nth(u64::from(no)).nth(u64::from(host.boot));
         let config = NodeConfig { crashed: host.has_crashed(self.now), ..host.config(self.cluster) };
@@ -381,25 +378,6 @@ impl World {
         self.queue.push(look_around, Event::Adopt { host: no, boot: host.boot });
         self.membership_changed();
         self.drain(no);
-    }
-
-    /// An agent is gone, its host is not: what it had not made safe is lost, its links are reset, its port refuses.
-    pub(crate) fn agent_ends(&mut self, no: HostNo) {
-        self.hear_last_word(no);
-        let host = &mut self.hosts[no as usize];
-        let Some(node) = host.node.take() else { return };
-        host.past = host.past.plus(&node.counts());
-        host.ended = Some(self.now);
-        host.boot += 1;
-        (host.armed, host.due) = (None, None);
-        host.disk.crash(&mut host.rng);
-        self.answers.clear(no);
-        self.truth.stops_answering(no);
-        self.partings.stops_answering(no);
-        self.operator.forget(no);
-        self.close_door(no);
-        self.membership_changed();
-        self.drop_links(no);
     }
 
     fn process_step(&mut self, no: HostNo, alloc: AllocId, attempt: u32, step: ProcessStep) {

@@ -153,7 +153,7 @@ impl Prelude<'_> {
     fn deploy(&mut self) -> Option<Promise> {
         let version = self.world.operator.next_version();
         let scenario = Arc::clone(&self.world.scenario);
-        let (services, counts) = file(&scenario.services, (version, 0), scenario.hosts);
+        let (services, counts) = file(&scenario, (version, 0), scenario.hosts);
         let policies = policies(&scenario.services, scenario.hosts);
         let base = base(&self.world.hosts, self.held.clone());
         let mut agent = Agent::boot(&base, 0, self.world);

@@ -98,8 +98,11 @@ impl Behaviour {
     #[must_use]
     pub fn of(workload: &Workload) -> Self {
         let mut found = Self::default();
-        let Workload::Exec(exec) = workload else { return found };
-        for word in &exec.argv {
+        let argv = match workload {
+            Workload::Exec(exec) => exec.argv.as_slice(),
+            Workload::Docker(image) => image.command.as_deref().unwrap_or_default(),
+        };
+        for word in argv {
             let Some((name, value)) = word.split_once('=') else { continue };
             let Ok(value) = value.parse() else { continue };
             match name {
@@ -231,7 +234,7 @@ impl Processes {
                 let (after, event) = self.probe(alloc, token, &trial, now, rng);
                 vec![Effect::Tell { after, event }]
             }
-            // What is simulated are processes: nobody asks for an image.
+            // Every host has every image.
             DriverCommand::Fetch { alloc, image, .. } => {
                 let event = DriverEvent::Fetched { alloc, image, outcome: FetchOutcome::Here };
                 vec![Effect::Tell { after: MS, event }]

@@ -94,6 +94,7 @@ impl Node {
         wall: Wall,
     ) -> Result<(), Reply> {
         let asked = |warnings| Asked { id, asker, warnings };
+        let quiet = || asked(Vec::new());
         self.may_ask()?;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
@@ -104,7 +105,7 @@ impl Node {
                 self.add((id, asker), &service, &specification, Keep { ack, timeout }, now, wall)
             }
             Request::Drop { service, ack, timeout } => {
-                self.write(asked(Vec::new()), self.dropping(&service)?, Keep { ack, timeout }, now, wall)
+                self.write(quiet(), self.dropping(&service)?, Keep { ack, timeout }, now, wall)
             }
             Request::Scale { service, replicas, ack, timeout } => {
                 let (batch, warnings) = self.scaling(&service, replicas, wall)?;
@@ -115,24 +116,22 @@ impl Node {
                 self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Rollout { service, order, ack, timeout } => {
-                let batch = self.order_rollout(&service, &order, wall)?;
-                self.edit(asked(Vec::new()), batch, Keep { ack, timeout }, now, wall)
+                self.edit(quiet(), self.order_rollout(&service, &order, wall)?, Keep { ack, timeout }, now, wall)
             }
             Request::Remove { stack, ack, timeout } => {
-                self.write(asked(Vec::new()), self.removal(&stack)?, Keep { ack, timeout }, now, wall)
+                self.write(quiet(), self.removal(&stack)?, Keep { ack, timeout }, now, wall)
             }
             Request::Resolve { register, keep, ack, timeout } => {
-                let batch = self.resolution(&register, keep, wall)?;
-                self.edit(asked(Vec::new()), batch, Keep { ack, timeout }, now, wall)
+                self.edit(quiet(), self.resolution(&register, keep, wall)?, Keep { ack, timeout }, now, wall)
             }
             Request::CreateToken(token) => {
                 tokens::sound(&token)?;
                 let batch = Vec::from([(RecordId::token(token.id), Some(codec::encode(&token)))]);
-                self.write(asked(Vec::new()), batch, SOON, now, wall)
+                self.write(quiet(), batch, SOON, now, wall)
             }
-            Request::RemoveTokens(tokens) => self.write(asked(Vec::new()), self.revocation(&tokens)?, SOON, now, wall),
+            Request::RemoveTokens(tokens) => self.write(quiet(), self.revocation(&tokens)?, SOON, now, wall),
             Request::NewVoters { lost_are_off } => {
-                self.write(asked(Vec::new()), self.new_voters(lost_are_off, wall)?, SOON, now, wall)
+                self.write(quiet(), self.new_voters(lost_are_off, wall)?, SOON, now, wall)
             }
             Request::CheckToken { id, secret_hash, node } => {
                 self.check_token(id, &secret_hash, node, self.gossip.median_wall(wall))?;
@@ -149,12 +148,9 @@ impl Node {
                 self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::HouseVolume { volume, node, stack, ack, timeout } => {
-                let batch = self.housing(&volume, node, stack, wall)?;
-                self.write(asked(Vec::new()), batch, Keep { ack, timeout }, now, wall)
+                self.write(quiet(), self.housing(&volume, node, stack, wall)?, Keep { ack, timeout }, now, wall)
             }
-            Request::SetNetworkPool { range } => {
-                self.write(asked(Vec::new()), self.pool_change(range, wall)?, SOON, now, wall)
-            }
+            Request::SetNetworkPool { range } => self.write(quiet(), self.pool_change(range, wall)?, SOON, now, wall),
             Request::Leave => self.leave(id, now),
         }
     }

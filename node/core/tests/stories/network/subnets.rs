@@ -9,7 +9,7 @@ use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::Mode;
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::Kind;
-use dunlin_network::{Pools, subnet_of};
+use dunlin_network::{HostPlan, Pools, subnet_of};
 
 use super::{
     TIMEOUT, add, addresses, ask, cidr, cluster, cluster_within, cluster_without_network, containers, count_records,
@@ -82,7 +82,7 @@ fn agent_restart_keeps_subnet_and_addresses() {
     restart(&mut flock, 1);
     assert_eq!(flock.hosts[1].map, None, "a map without its own containers would cut them off");
     flock.until("it has a map", 1, |f| f.hosts[1].map.is_some());
-    assert!(is_reachable(&flock, "web", 4), "its first map has every container");
+    assert_eq!(HostPlan::new(map(&flock, 1), id(1)).live, addresses(&flock, "web"), "no connection is cut");
     flock.run(Duration::from_secs(15));
     assert_eq!(*map(&flock, 1), before);
     assert_eq!(events(&flock, 1).len(), reported);
@@ -119,7 +119,8 @@ fn healed_split_with_same_subnet_and_virtual_address_moves_the_younger_side() {
     assert_eq!(virtual_address(&flock, 1, &left), stable);
     assert_ne!(virtual_address(&flock, 1, &right), stable);
     assert_eq!(subnets(&flock, 1), [cidr("10.8.1.0/24")]);
-    assert_eq!(flock.hosts[1].starts.len(), 1, "the container moves while it runs");
+    let starts = flock.hosts.iter().flat_map(|host| &host.starts).filter(|start| start.replica.service == key(&right));
+    assert_eq!(starts.count(), 1, "the container moves while it runs: {}", flock.describe());
     let lost = NetworkEvent::SubnetLost { subnet: cidr("10.8.0.0/24"), to: Some("n0".to_string()) };
     assert!(events(&flock, 1).contains(&&lost));
     assert!(events(&flock, 1).iter().any(|event| matches!(event, NetworkEvent::VirtualAddressChanged { .. })));

@@ -1,0 +1,227 @@
+//! The service network: a packet reaches the container that it is meant for or nobody, and in the end it arrives.
+//!
+//! The checker sends imagined packets through the rules of the sender's and the receiver's host, and looks which container
+//! really has the address there. At every look:
+//!
+//! - a packet to a virtual address reaches no container of another service;
+//! - no packet reaches a container that shares no network with the sender;
+//! - no two containers of one host have the same address.
+//!
+//! One transient is permitted: containers on *different* hosts have the same address while both hosts claim its subnet.
+//! The first two rules hold even then. Once the cluster has settled, all addresses differ, and each container reaches
+//! every ready replica in its networks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use dunlin_gossip::model::ServiceKey;
+use dunlin_network::subnet_of;
+
+use super::Broken;
+use crate::scenario::ServiceNetwork;
+use crate::world::World;
+use crate::world::host::Host;
+use crate::world::host_network::Rules;
+use crate::world::workload::Process;
+
+const INVARIANT: &str = "service-network";
+/// In a world of up to so many hosts every packet is tried at every look.
+const SMALL: usize = 24;
+/// In a larger world one host sends at each look, to so many addresses of each kind.
+const SAMPLE: usize = 4;
+
+fn rules(host: &Host) -> Option<&Rules> {
+    host.network.rules(host.node.as_deref(), host.power).filter(|_| host.is_on)
+}
+
+/// The running containers of a host that have an address.
+fn containers(host: &Host) -> impl Iterator<Item = (Ipv4Addr, &Process)> {
+    let running = host.processes.all.values().filter(|process| host.is_on && process.runs());
+    running.filter_map(|process| Some((process.address?, process)))
+}
+
+/// The container at which a packet arrives. Cuts are ignored: the rules must be safe wherever a path exists.
+fn deliver<'a>(world: &'a World, from: &'a Host, source: Ipv4Addr, target: Ipv4Addr) -> Option<&'a Process> {
+    let sender = rules(from).filter(|rules| rules.plan.permits(source, target))?;
+    let mut host = from;
+    if !sender.plan.subnets.contains(&subnet_of(target)) {
+        let peer = sender.routes.get(&subnet_of(target))?;
+        host = world.hosts.get(*world.by_id.get(peer)? as usize).filter(|host| host.id == *peer)?;
+        rules(host)?.routes.get(&subnet_of(source)).filter(|owner| **owner == from.id)?;
+    }
+    containers(host).find(|(address, _)| *address == target).map(|(_, process)| process)
+}
+
+/// All addresses in a small world. In a large one a few, beginning at a place that depends on `turn`.
+fn sample(world: &World, all: Vec<Ipv4Addr>, turn: usize) -> impl Iterator<Item = Ipv4Addr> + use<> {
+    let (count, most) = (all.len(), if world.hosts.len() <= SMALL { usize::MAX } else { SAMPLE });
+    all.into_iter().cycle().skip(turn % count.max(1)).take(count.min(most))
+}
+
+/// The containers that a service's name leads to on a host.
+fn backends(rules: &Rules, service: &ServiceKey) -> Vec<Ipv4Addr> {
+    let backends = rules.names.get(service).and_then(|address| rules.plan.virtual_addresses.get(address));
+    backends.map(|backends| backends.addresses.clone()).unwrap_or_default()
+}
+
+/// Judges the rules that hold at every moment.
+pub(super) fn check(world: &mut World) {
+    let Some(network) = &world.scenario.service_network else { return };
+    let turn = world.checks.turn;
+    let mut hosts = world.hosts.iter().filter(|host| world.hosts.len() <= SMALL || host.no as usize == turn);
+    if let Some(detail) = hosts.find_map(|host| misdelivery(world, network, host)) {
+        world.violation(INVARIANT, detail);
+    }
+}
+
+fn misdelivery(world: &World, network: &ServiceNetwork, host: &Host) -> Option<String> {
+    let (no, turn) = (host.no, world.checks.turn);
+    if let Some(detail) = shared_address([host]) {
+        return Some(detail);
+    }
+    let rules = rules(host)?;
+    let known: Vec<Ipv4Addr> = sample(world, rules.plan.live.iter().copied().collect(), turn).collect();
+    for (source, sender) in containers(host) {
+        let from = &sender.replica;
+        for service in rules.names.keys() {
+            let mut reached =
+                sample(world, backends(rules, service), turn).filter_map(|to| deliver(world, host, source, to));
+            if let Some(wrong) = reached.find(|process| process.replica.service != *service) {
+                return Some(format!("{from} on host {no} asks for {service} and reaches {}", wrong.replica));
+            }
+        }
+        let mut reached = known.iter().filter_map(|to| deliver(world, host, source, *to));
+        if let Some(wrong) = reached.find(|it| !network.connects(&from.service.service, &it.replica.service.service)) {
+            return Some(format!("{from} on host {no} reaches {}, which is in none of its networks", wrong.replica));
+        }
+    }
+    None
+}
+
+/// Two containers of these hosts with the same address.
+fn shared_address<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Option<String> {
+    let mut holders = BTreeMap::new();
+    hosts.into_iter().flat_map(containers).find_map(|(address, process)| {
+        let other = holders.insert(address, &process.replica)?;
+        Some(format!("{other} and {} both have the address {address}", process.replica))
+    })
+}
+
+/// Judges what has to hold once the cluster has settled.
+pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
+    let Some(network) = &world.scenario.service_network else { return Ok(()) };
+    let hosts = || world.judged().filter(|host| host.is_up() && host.network.report.is_some());
+    let mut ready: BTreeMap<&ServiceKey, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+    for (address, process) in hosts().flat_map(containers).filter(|(_, it)| it.is_ready(world.now) && !it.is_stopping())
+    {
+        ready.entry(&process.replica.service).or_default().insert(address);
+    }
+    let fault = shared_address(hosts()).or_else(|| hosts().find_map(|host| gap(world, network, host, &ready)));
+    fault.map_or(Ok(()), |detail| Err(Broken { invariant: INVARIANT, detail }))
+}
+
+/// Something that a container of this host should have or reach, and does not.
+fn gap(
+    world: &World,
+    network: &ServiceNetwork,
+    host: &Host,
+    ready: &BTreeMap<&ServiceKey, BTreeSet<Ipv4Addr>>,
+) -> Option<String> {
+    let no = host.no;
+    let Some(rules) = rules(host) else { return Some(format!("host {no} has no rules")) };
+    let is_exhausted = rules.routes.len() + rules.plan.subnets.len() >= rules.plan.pools.subnet_count() as usize;
+    let outside = host.processes.all.values().find(|process| process.runs() && process.address.is_none());
+    if let Some(process) = outside.filter(|_| !is_exhausted) {
+        return Some(format!("{} on host {no} has no address, although the pool has free subnets", process.replica));
+    }
+    for (source, sender) in containers(host) {
+        let from = &sender.replica;
+        for (service, real) in ready.iter().filter(|(to, _)| network.connects(&from.service.service, &to.service)) {
+            let targets = backends(rules, service);
+            if !targets.iter().eq(real) {
+                let (known, real) = (targets.len(), real.len());
+                return Some(format!("{service} leads to {known} addresses on host {no}, and not to the {real} ready"));
+            }
+            if let Some(lost) =
+                sample(world, targets, no as usize).find(|to| deliver(world, host, source, *to).is_none())
+            {
+                return Some(format!("{from} on host {no} does not reach {service} at {lost}"));
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use dunlin_gossip::rng::Seed;
+
+    use super::*;
+    use crate::scenario::{Scenario, parse, text};
+    use crate::world::queue::SECOND;
+
+    fn world_at(name: &str, hosts: u32, seconds: u64) -> Result<World, String> {
+        let scenario = Scenario { hosts, ..parse(name, text(name).ok_or("no such scenario")?)? };
+        let mut world = World::new(Arc::new(scenario), Seed(1));
+        world.advance(seconds * SECOND);
+        Ok(world)
+    }
+
+    fn processes(world: &mut World) -> impl Iterator<Item = &mut Process> {
+        world.hosts.iter_mut().flat_map(|host| host.processes.all.values_mut())
+    }
+
+    /// The violation that the checker finds after all replicas of `db` have turned into replicas of another service.
+    fn violation_with_db_as(name: &str) -> Result<String, String> {
+        let mut world = world_at("network-joins", 3, 15)?;
+        check(&mut world);
+        assert_eq!(world.checks.violations, []);
+        let other = crate::operators::service_key(name).ok_or("a name")?;
+        let replicas = processes(&mut world).filter(|process| process.replica.service.service.as_str() == "db");
+        replicas.for_each(|process| process.replica.service = other.clone());
+        check(&mut world);
+        Ok(world.checks.violations.pop().ok_or("nothing was found")?.detail)
+    }
+
+    #[test]
+    fn packet_at_a_container_of_another_service_is_a_violation() -> Result<(), String> {
+        let detail = violation_with_db_as("api")?;
+        assert!(detail.contains("asks for sim/db and reaches sim/api"), "{detail}");
+        Ok(())
+    }
+
+    #[test]
+    fn packet_that_leaves_its_networks_is_a_violation() -> Result<(), String> {
+        let mut world = world_at("network-joins", 3, 15)?;
+        let mut apart = world.scenario.service_network.clone().ok_or("it has a network")?;
+        apart.networks.values_mut().for_each(|members| members.retain(|member| member != "db"));
+        let found = world.hosts.iter().find_map(|host| misdelivery(&world, &apart, host));
+        assert!(found.is_some_and(|detail| detail.contains("in none of its networks")));
+        assert!(is_whole(&world).is_ok());
+        processes(&mut world).take(1).for_each(|process| process.address = None);
+        assert!(is_whole(&world).is_err(), "a container without an address is unreachable");
+        Ok(())
+    }
+
+    #[test]
+    fn split_gives_two_containers_one_address_and_healing_parts_them() -> Result<(), String> {
+        let mut world = world_at("network-split", 8, 55)?;
+        assert!(shared_address(&world.hosts).is_some(), "the scenario has to produce the collision");
+        world.run();
+        assert_eq!(world.checks.violations, []);
+        assert_eq!(shared_address(&world.hosts), None);
+        Ok(())
+    }
+
+    #[test]
+    fn exhausted_pool_leaves_the_surplus_hosts_outside() -> Result<(), String> {
+        let mut world = world_at("network-exhausted", 6, 0)?;
+        world.run();
+        assert_eq!(world.checks.violations, []);
+        assert_eq!(world.hosts.iter().filter_map(rules).filter(|rules| rules.plan.address.is_some()).count(), 4);
+        assert!(processes(&mut world).any(|process| process.runs() && process.address.is_none()));
+        Ok(())
+    }
+}

@@ -1,0 +1,95 @@
+//! The service network of a scenario: which hosts take part, how large the pool is, and who shares a network.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use dunlin_gossip::model::{Attachment, Image, NetworkRef, Service, ServiceName, Workload};
+use ipnet::Ipv4Net;
+
+use super::Count;
+use super::notation::{count, time};
+use super::yaml::Value;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
+
+/// The largest pool that a scenario can ask for, which is the default one.
+const MOST_SUBNETS: u32 = 4_096;
+
+/// The value of `service-network`. With it, all services of a scenario are containers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServiceNetwork {
+    /// So many hosts, from the first on, take part from the beginning.
+    pub hosts: Count,
+    /// The other hosts take part once their agent starts at this time or later; none means never.
+    pub others_from: Option<Nanos>,
+    /// The pool has so many subnets, rounded up to a power of two; none means the default pool.
+    pub subnets: Option<Count>,
+    /// The services of each network. A service that none lists is in the default network.
+    pub networks: BTreeMap<String, Vec<String>>,
+}
+
+impl ServiceNetwork {
+    pub(super) fn read(value: Value<'_>) -> Result<Self, String> {
+        let mut map = value.map()?.only("hosts, others-from, subnets, networks")?;
+        let members = |(name, list): (String, Value<'_>)| {
+            Ok((name, list.list()?.iter().map(Value::service).collect::<Result<_, String>>()?))
+        };
+        Ok(Self {
+            hosts: map.maybe("hosts", Count::Percent(100), |v| v.count())?,
+            others_from: map.maybe("others-from", None, |v| v.time().map(Some))?,
+            subnets: map.maybe("subnets", None, |v| v.count().map(Some))?,
+            networks: map.maybe("networks", BTreeMap::new(), |v| v.map()?.all().map(members).collect())?,
+        })
+    }
+
+    /// As a mapping that reads as the same.
+    pub(super) fn text(&self) -> String {
+        let mut parts = vec![format!("hosts: {}", count(self.hosts))];
+        parts.extend(self.others_from.map(|at| format!("others-from: {}", time(at))));
+        parts.extend(self.subnets.map(|subnets| format!("subnets: {}", count(subnets))));
+        let networks: Vec<String> = self.networks.iter().map(|(name, all)| format!("{name:?}: {all:?}")).collect();
+        parts.push(format!("networks: {{{}}}", networks.join(", ")));
+        format!("{{{}}}", parts.join(", "))
+    }
+
+    /// True if an agent that starts on this host at this time takes part.
+    pub(crate) fn takes_part(&self, no: HostNo, hosts: u32, now: Nanos) -> bool {
+        no < self.hosts.among(hosts) || self.others_from.is_some_and(|from| from <= now)
+    }
+
+    /// The range that operators wish for, if the scenario limits the pool.
+    pub(crate) fn wished_pool(&self, hosts: u32) -> Option<Ipv4Net> {
+        let subnets = self.subnets?.among(hosts).clamp(1, MOST_SUBNETS).next_power_of_two();
+        // Half of the range is for containers, and a subnet is a /24.
+        Ipv4Net::new(Ipv4Addr::new(10, 64, 0, 0), u8::try_from(23 - subnets.ilog2()).ok()?).ok()
+    }
+
+    fn networks_of<'a>(&'a self, service: &'a ServiceName) -> impl Iterator<Item = &'a String> {
+        let lists = move |members: &Vec<String>| members.iter().any(|member| member == service.as_str());
+        self.networks.iter().filter(move |(_, members)| lists(members)).map(|(name, _)| name)
+    }
+
+    /// True if two services share a network.
+    pub(crate) fn connects(&self, one: &ServiceName, other: &ServiceName) -> bool {
+        let in_default = |service| self.networks_of(service).next().is_none();
+        (in_default(one) && in_default(other))
+            || self.networks_of(one).any(|name| self.networks_of(other).any(|theirs| theirs == name))
+    }
+
+    /// Turns a scenario's processes into containers in their networks.
+    pub(crate) fn containerize(&self, services: &mut BTreeMap<ServiceName, Service>) {
+        for (name, service) in services {
+            let Workload::Exec(exec) = &service.spec.workload else { continue };
+            let (image, command) = ("simulated".to_owned(), Some(exec.argv.clone()));
+            service.spec.workload =
+                Workload::Docker(Image { image, entrypoint: None, command, working_dir: None, options: Vec::new() });
+            let attachment = |network: &String| Attachment {
+                network: NetworkRef::Own(network.clone()),
+                aliases: Vec::new(),
+                fixed_address: None,
+                is_internal: false,
+            };
+            service.spec.networks.attachments = self.networks_of(name).map(attachment).collect();
+        }
+    }
+}

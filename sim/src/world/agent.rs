@@ -1,0 +1,42 @@
+//! What an agent finds on its host once it has started, and what it leaves behind when it ends.
+
+use dunlin_core::contract::{DriverEvent, Input};
+
+use crate::world::World;
+use crate::world::net::HostNo;
+
+impl World {
+    /// Tells an agent that has just started about its host's routes and what runs there.
+    pub(crate) fn adopt(&mut self, no: HostNo, boot: u32) {
+        let host = &mut self.hosts[no as usize];
+        if host.boot != boot {
+            return;
+        }
+        host.adopted = boot;
+        let found = host.processes.adoptable();
+        if let Some(report) = host.network.report.clone() {
+            self.feed(no, Input::Routes(Box::new(report)));
+        }
+        self.feed(no, Input::Driver(DriverEvent::Adopted(found)));
+    }
+
+    /// An agent is gone, its host is not: what it had not made safe is lost, its links are reset, its port refuses.
+    pub(crate) fn agent_ends(&mut self, no: HostNo) {
+        self.hear_last_word(no);
+        let host = &mut self.hosts[no as usize];
+        let Some(node) = host.node.take() else { return };
+        host.network.rules(Some(&node), host.power);
+        host.past = host.past.plus(&node.counts());
+        host.ended = Some(self.now);
+        host.boot += 1;
+        (host.armed, host.due) = (None, None);
+        host.disk.crash(&mut host.rng);
+        self.answers.clear(no);
+        self.truth.stops_answering(no);
+        self.partings.stops_answering(no);
+        self.operator.forget(no);
+        self.close_door(no);
+        self.membership_changed();
+        self.drop_links(no);
+    }
+}

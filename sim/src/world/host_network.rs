@@ -1,0 +1,83 @@
+//! One host's part of the service network: what its agent has put into the kernel.
+//!
+//! An agent applies each map at once, and the rules outlive it until the host loses power. Few maps are ever looked at, so
+//! the rules are computed when a checker asks for them.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use dunlin_core::Node;
+use dunlin_core::contract::RouteReport;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{DriverKind, NodeHeader, NodeNetwork, ServiceKey, TunnelInfo, TunnelKind};
+use dunlin_network::HostPlan;
+use ipnet::Ipv4Net;
+
+use crate::scenario::Scenario;
+use crate::world::net::HostNo;
+use crate::world::queue::Nanos;
+
+/// The rules and routes of one host.
+#[derive(Debug)]
+pub(crate) struct Rules {
+    pub(crate) plan: HostPlan,
+    /// The peer behind each subnet. A packet from a peer is accepted only if its source is routed to that peer.
+    pub(crate) routes: BTreeMap<Ipv4Net, NodeId>,
+    /// The virtual address that each service's name resolves to on this host.
+    pub(crate) names: BTreeMap<ServiceKey, Ipv4Addr>,
+}
+
+impl Rules {
+    fn of(node: &Node) -> Option<Self> {
+        let map = node.network_map()?;
+        let plan = HostPlan::new(&map, node.view().me());
+        let routes =
+            plan.peers.iter().flat_map(|peer| peer.subnets.iter().map(|subnet| (*subnet, peer.node))).collect();
+        let names = map.services.iter().filter_map(|(key, service)| Some((key.clone(), service.virtual_address?)));
+        Some(Self { routes, names: names.collect(), plan })
+    }
+}
+
+/// A host's engine and tunnel.
+#[derive(Debug, Default)]
+pub(crate) struct HostNetwork {
+    has_engine: bool,
+    /// What its agent reports; none if the agent takes no part.
+    pub(crate) report: Option<RouteReport>,
+    /// The rules of the last announced map.
+    rules: OnceCell<Option<Box<Rules>>>,
+    /// The host's power count at that announcement.
+    power: u32,
+}
+
+impl HostNetwork {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
+        Self { has_engine: scenario.service_network.is_some(), ..Self::default() }
+    }
+
+    /// Decides whether the agent that starts now takes part.
+    pub(crate) fn start_agent(&mut self, scenario: &Scenario, no: HostNo, now: Nanos) {
+        let network = scenario.service_network.as_ref().filter(|network| network.takes_part(no, scenario.hosts, now));
+        self.report = network.map(|it| RouteReport { routes: Vec::new(), wished_pool: it.wished_pool(scenario.hosts) });
+    }
+
+    /// Adds the engine and the tunnel to a header. Keys are not simulated: a peer is known by its node id.
+    pub(crate) fn complete(&self, mut header: NodeHeader) -> NodeHeader {
+        header.drivers.extend(self.has_engine.then_some(DriverKind::Docker));
+        let tunnel = TunnelInfo { public_key: [0; 32], port: 7401, kind: TunnelKind::Kernel };
+        header.network = self.report.as_ref().map(|_| NodeNetwork { tunnel, subnets: Vec::new() });
+        header
+    }
+
+    /// The agent applies a new map.
+    pub(crate) fn apply_map(&mut self, power: u32) {
+        (self.rules, self.power) = (OnceCell::new(), power);
+    }
+
+    /// The rules in the kernel. Whoever drops the node calls this first, so that they stay.
+    pub(crate) fn rules(&self, node: Option<&Node>, power: u32) -> Option<&Rules> {
+        let compute = || node.filter(|_| self.report.is_some()).and_then(Rules::of).map(Box::new);
+        self.rules.get_or_init(compute).as_deref().filter(|_| self.power == power)
+    }
+}
