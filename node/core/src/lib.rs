@@ -7,7 +7,7 @@
 //! the allocation's record says so to everybody, and names point to it.
 //!
 //! Reading order: [`contract`], [`view`], `engine`, [`placement`], [`claims`], `allocation`, `rollout`, [`requests`], `nodes`,
-//! [`jobs`], [`storage`], [`lease`], `boot`, [`query`].
+//! [`jobs`], [`storage`], [`lease`], `network`, `boot`, [`query`].
 //!
 //! This crate must never read a clock, touch a file, a socket or a process, or decide by anything that two nodes with the
 //! same knowledge could see differently.

@@ -16,6 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 
+use dunlin_gossip::hash::hash64;
 use dunlin_gossip::model::{AllocId, Phase, SubnetClaim};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
@@ -170,6 +171,11 @@ impl Network {
     /// Takes over from an earlier agent. `held` are the addresses of its allocations, the newest last. The `others`
     /// were in use recently, so their rest begins now.
     pub(crate) fn adopt(&mut self, held: &[Ipv4Addr], others: &[Ipv4Addr], now: Instant, wall: Wall) {
+        if self.claims().iter().any(|claim| claim.was_used) {
+            // Without any address to go by, the turn must not begin where the earlier agent's did.
+            let [.., last] = hash64(&wall.0.to_be_bytes()).to_be_bytes();
+            self.book.continue_after(Ipv4Addr::new(0, 0, 0, last));
+        }
         others.iter().chain(held).for_each(|address| self.book.continue_after(*address));
         self.book.set_used(others.iter().chain(held).copied().collect(), now);
         held.iter().for_each(|address| self.subnets.mark_used(subnet_of(*address), wall));
