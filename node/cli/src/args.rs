@@ -6,6 +6,7 @@ mod dns;
 mod exec;
 mod foreign;
 mod logs;
+mod network;
 mod node;
 mod project;
 mod replicas;
@@ -27,6 +28,7 @@ pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use foreign::hinted;
 pub(crate) use logs::Logs;
+pub(crate) use network::Network;
 pub(crate) use node::{Labels, Node, OrderOptions};
 pub(crate) use project::ProjectOptions;
 pub(crate) use replicas::{Restart, Scale};
@@ -141,6 +143,9 @@ pub(crate) enum Command {
     /// Named volumes: where their data is, and its end
     #[command(subcommand)]
     Volume(Volume),
+    /// Show the service network: Compose networks, their members, and the hosts' subnets
+    #[command(subcommand)]
+    Network(Network),
     /// Values of external secrets and configs, for deploys from this machine
     #[command(subcommand)]
     Secret(Secret),

@@ -40,6 +40,7 @@ pub(crate) enum Listing {
     Rollouts,
     Flock,
     Volumes,
+    Network,
     Metrics,
 }
 

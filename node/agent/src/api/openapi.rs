@@ -59,6 +59,8 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::List(Listing::Conflicts) => answers::<Vec<query::ConflictRow>>(),
         Route::List(Listing::Rollouts) => answers::<Vec<query::RolloutRow>>(),
         Route::List(Listing::Flock) => answers::<query::Flock>(),
+        Route::List(Listing::Network) => answers::<query::NetworkReport>(),
+        Route::SetNetworkPool => answers::<WrittenBody>(),
         Route::List(Listing::Volumes) => answers::<Vec<query::VolumeRow>>(),
         Route::List(Listing::Metrics) => (None, Content::Text("text/plain")),
         Route::Doctor => answers::<Vec<types::CheckRow>>(),

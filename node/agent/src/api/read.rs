@@ -35,6 +35,7 @@ impl Agent {
             Listing::Stacks => rows(query::stacks(node)),
             Listing::Conflicts => rows(query::conflicts(node)),
             Listing::Flock => rows(query::flock(node)),
+            Listing::Network => rows(query::network(node)),
             Listing::Volumes => rows(query::volumes(node)),
             Listing::Rollouts => rows(query::rollouts(node)),
             Listing::Tokens => rows(query::tokens(node)),

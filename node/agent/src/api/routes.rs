@@ -40,8 +40,8 @@ use super::types::{
     CheckRow, NewToken, RemoveBody, ResolveBody, RolloutBody, RolloutWord, RoundTripsRow, ScaleBody, TokenBody,
     WhatIfBody, WrittenBody,
 };
-use super::volumes;
 use super::{Context, MAX_READERS};
+use super::{network, volumes};
 use crate::api::read;
 use crate::api::relay::{self, Part, Trips};
 use crate::dns::RESOLV_CONF;
@@ -111,6 +111,7 @@ where
                 let lost_are_off = query.flag("lost_are_off")?;
                 written(&context, &by, Request::NewVoters { lost_are_off }).await
             }
+            Route::SetNetworkPool => network::set_pool(&context, &by, query.text("range")).await,
             Route::RotateAuthority => trust::rotate(&context, &by).await,
             Route::NewToken => new_token(&context, &by, parse(&collect(body).await?)?).await,
             Route::RemoveToken => remove_token(&context, &by, id).await,

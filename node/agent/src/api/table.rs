@@ -36,6 +36,7 @@ pub(super) enum Route {
     RemoveToken,
     RemoveVolume,
     HouseVolume,
+    SetNetworkPool,
 }
 
 /// Where Prometheus looks; all else is under `/v1`.
@@ -62,6 +63,8 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::GET, "/v1/explain", Route::Explain),
     (Method::GET, "/v1/flock", Route::List(Listing::Flock)),
     (Method::GET, "/v1/logs", Route::Logs),
+    (Method::GET, "/v1/network", Route::List(Listing::Network)),
+    (Method::POST, "/v1/network/pool", Route::SetNetworkPool),
     (Method::GET, "/v1/nodes", Route::List(Listing::Nodes)),
     (Method::POST, "/v1/nodes/order", Route::OrderNode),
     (Method::POST, "/v1/nodes/remove", Route::RemoveNode),
@@ -126,6 +129,8 @@ impl Route {
                 "Nodes and services as a simulator takes them, without programs and environments"
             }
             Self::List(Listing::Volumes) => "Volumes and folders that have a home, and which node has the data of each",
+            Self::List(Listing::Network) => "The service network: its pools, hosts and Compose networks",
+            Self::SetNetworkPool => "Move the service network to another address range",
             Self::List(Listing::Metrics) => "Figures for Prometheus, as text",
             Self::Doctor => "What goes wrong here, with verdicts and remedies",
             Self::ResolveName => "What stands at a DNS name, and which allocations are left out of it and why",
@@ -177,6 +182,7 @@ impl Route {
             Self::Explain => &[("replica", "string", true), AT_LEAST],
             Self::RemoveVolume => &[("forget", "boolean", false)],
             Self::HouseVolume => &[("node", "string", true), ("now", "boolean", false)],
+            Self::SetNetworkPool => &[("range", "string", true)],
             Self::NewVoters => &[("lost_are_off", "boolean", false)],
             Self::Exec
             | Self::Deploy

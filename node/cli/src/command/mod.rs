@@ -16,6 +16,7 @@ mod last_lines;
 mod listing;
 mod local_paths;
 mod logs;
+mod network;
 mod node;
 mod order;
 mod output;
@@ -71,6 +72,7 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Rollout(args) => rollout::run(&client, &args),
         Command::Rollback(args) => rollout::rollback(&client, &args),
         Command::Rm(args) => write::rm(&client, &args),
+        Command::Network(args) => network::run(&client, &args),
         Command::Volume(args) => volume::run(&client, &args),
         Command::Secret(args) => secret::run(&args),
         Command::Conflicts(args) => conflicts::run(&client, &args),
@@ -170,7 +172,7 @@ mod tests {
         let plan = format!("plan --stack shop --file {}", file.display());
         let listings = ["conflicts", "doctor", "events", "nodes", "ps", "services", "stacks", "status", "token ls"];
         let questions = ["dns export", "dns query web", "explain web.1", "logs web", "whatif --lose zone=a", &plan];
-        let others = ["rollout history web", "rollout status", "volume ls"];
+        let others = ["rollout history web", "rollout status", "volume ls", "network ls", "network hosts"];
         for read in listings.into_iter().chain(questions).chain(others) {
             // Some refuse to make anything of an empty document.
             let _done = run(typed(&dir, &format!("{read} --at-least 7")));

@@ -148,6 +148,50 @@ read::rows! {
         digest: Option<String>,
     }
 
+    /// The answer to `GET /v1/network`.
+    struct NetworkReport from query::NetworkReport {
+        container_pool: Option<String>,
+        service_pool: Option<String>,
+        hosts: Vec<NetworkHostRow>,
+    }
+
+    /// A host's part in the service network.
+    struct NetworkHostRow from query::NetworkHostRow {
+        node: String,
+        device: Option<String>,
+        port: Option<u64>,
+        address: String,
+        subnets: Vec<String>,
+        lost_subnets: Vec<String>,
+        down: bool,
+    }
+
+    /// A Compose network.
+    struct NetworkRow from query::NetworkRow {
+        name: String,
+        internal: bool,
+        admitted_hosts: Vec<String>,
+        members: Vec<NetworkMemberRow>,
+    }
+
+    /// A service in one network.
+    struct NetworkMemberRow from query::NetworkMemberRow {
+        service: String,
+        names: Vec<String>,
+        virtual_address: Option<String>,
+        fixed_address: Option<String>,
+        replicas: Vec<NetworkReplicaRow>,
+    }
+
+    /// An allocation in a network.
+    struct NetworkReplicaRow from query::NetworkReplicaRow {
+        replica: String,
+        node: String,
+        location: String,
+        address: Option<String>,
+        state: String,
+    }
+
     /// A row of `GET /v1/volumes`.
     struct VolumeRow from query::VolumeRow {
         volume: String,

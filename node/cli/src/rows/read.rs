@@ -3,6 +3,8 @@
 //! Reading never fails, since the agent may be older or newer. A field that is absent, null or of another type is empty, zero
 //! or false, and unknown fields are skipped. That would hide a mistyped name, so [`rows!`] checks names and types at compile time.
 
+use std::collections::BTreeSet;
+
 use dunlin_agent::api::types::Verdict;
 use dunlin_core::placement::Score;
 use dunlin_gossip::contract::MemberState;
@@ -65,7 +67,7 @@ macro_rules! plain {
 // Enums are read as text: a newer agent may send a value that this build does not know.
 plain!(String, Value::as_str, [String, &str, Option<String>, MemberState, Option<MemberState>, Verdict]);
 plain!(bool, Value::as_bool, [bool]);
-plain!(u64, Value::as_u64, [u64, usize, u32, u8]);
+plain!(u64, Value::as_u64, [u64, usize, u32, u16, u8]);
 plain!(i64, Value::as_i64, [i64, i32]);
 plain!(Map<String, Value>, |value: &Value| value.as_object().cloned(), [Score]);
 
@@ -83,3 +85,4 @@ impl<T: FromJson> FromJson for Vec<T> {
 
 impl<T: Reads<Sent>, Sent> Reads<Option<Sent>> for Option<T> {}
 impl<T: Reads<Sent>, Sent> Reads<Vec<Sent>> for Vec<T> {}
+impl<T: Reads<Sent>, Sent> Reads<BTreeSet<Sent>> for Vec<T> {}

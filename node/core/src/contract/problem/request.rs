@@ -21,6 +21,7 @@ problems! {
         /// The query lacks a required parameter.
         "missing-parameter" (BadRequest) {
             MissingReplica { route: &'static str } => error("say which replica: {route}?replica=shop/web.1"),
+            MissingRange => error("say which range: ?range=10.200.0.0/16"),
             MissingName => error("say which name: dns?name=web.shop"),
             MissingNode => error("say which node has its data by now: ?node=NAME"),
         }
@@ -28,6 +29,7 @@ problems! {
         "invalid-parameter" (BadRequest) {
             NotPercentEncoded { what: String } => error("{what} is not percent-encoded UTF-8"),
             NotANumber { key: String, text: String } => error("{key}={text} is no number"),
+            NotARange { text: String } => error("{text} is no range of IPv4 addresses") remedy("write 10.200.0.0/16"),
             NotABoolean { key: String, text: String } => error("{key}={text} is neither true nor false"),
             NotAnAllocation => error("allocation is no allocation's id"),
             NotAVersion { text: String } => error("{text} names no version") remedy("`dunlin conflicts` lists them"),

@@ -1,0 +1,114 @@
+//! `dunlin network`: the Compose networks, the hosts' subnets, and the cluster's address range.
+
+use std::time::Duration;
+
+use super::listing::{fetch, show};
+use super::{Done, write};
+use crate::args::{Listing, Network};
+use crate::client::{Client, percent};
+use crate::failure::{Failure, Kind};
+use crate::render;
+use crate::render::table::{Table, cell, yes_no};
+use crate::rows::{FromJson, NetworkReport, NetworkRow};
+
+/// An agent answers a write within 10 s.
+const WRITE: Duration = Duration::from_secs(20);
+const NO_NETWORK: &str = "no node has the service network; `dunlin status` says why this one has not";
+
+pub(super) fn run(client: &Client, args: &Network) -> Done {
+    match args {
+        Network::Ls(listing) => {
+            let report = fetch(client, "network", listing)?;
+            let has_pools = NetworkReport::from_json(&report).container_pool.is_some();
+            show(&report["networks"], listing, |rows: Vec<NetworkRow>| print_networks(&rows, has_pools))
+        }
+        Network::Inspect { name, listing } => inspect(client, name, listing),
+        Network::Hosts(listing) => show(&fetch(client, "network", listing)?, listing, print_hosts),
+        Network::Pool { range, json } => {
+            let path = format!("network/pool?range={}", percent(range));
+            let written = client.post(&path, &serde_json::json!({}), WRITE)?;
+            write::report(&written, &format!("the service network moves to {range}"), *json)
+        }
+    }
+}
+
+fn print_networks(rows: &[NetworkRow], has_pools: bool) -> Result<(), Failure> {
+    let mut table = Table::new(&["NETWORK", "INTERNAL", "REPLICAS", "SERVICES"]);
+    for row in rows {
+        let replicas: usize = row.members.iter().map(|member| member.replicas.len()).sum();
+        let services: Vec<&str> = row.members.iter().map(|member| member.service.as_str()).collect();
+        table.row(vec![cell(&row.name), yes_no(row.internal), replicas.to_string(), cell(&services.join(", "))]);
+    }
+    table.print(if has_pools { "no networks; `dunlin deploy` makes those of a Compose file" } else { NO_NETWORK })
+}
+
+fn inspect(client: &Client, name: &str, listing: &Listing) -> Done {
+    let report = fetch(client, "network", listing)?;
+    let mut networks = report["networks"].as_array().into_iter().flatten();
+    let Some(network) = networks.find(|network| NetworkRow::from_json(network).name == name) else {
+        return Err(Failure::new(
+            Kind::Failed,
+            format!("there is no network {name}"),
+            "`dunlin network ls` lists them",
+        ));
+    };
+    show(network, listing, print_members)
+}
+
+fn print_members(network: NetworkRow) -> Result<(), Failure> {
+    let mut table = Table::new(&["SERVICE OR REPLICA", "ADDRESS", "NODE", "STATE", "NAMES"]);
+    for member in &network.members {
+        let stable: Vec<&str> =
+            [&member.virtual_address, &member.fixed_address].into_iter().flatten().map(String::as_str).collect();
+        table.row(vec![
+            cell(&member.service),
+            cell(&stable.join(", ")),
+            cell(""),
+            cell(""),
+            cell(&member.names.join(", ")),
+        ]);
+        for replica in &member.replicas {
+            let address = cell(replica.address.as_ref().unwrap_or(&replica.location));
+            table.row(vec![
+                format!("  {}", cell(&replica.replica)),
+                address,
+                cell(&replica.node),
+                cell(&replica.state),
+                cell(""),
+            ]);
+        }
+    }
+    table.print("no members")?;
+    if network.internal {
+        render::print_line("\nThe network is internal: it gives its members no way out.")?;
+    }
+    if !network.admitted_hosts.is_empty() {
+        let hosts = cell(&network.admitted_hosts.join(", "));
+        render::print_line(&format!(
+            "\nEvery program of these hosts is a member, since a member uses their network: {hosts}"
+        ))?;
+    }
+    Ok(())
+}
+
+fn print_hosts(report: NetworkReport) -> Result<(), Failure> {
+    let mut table = Table::new(&["NODE", "DEVICE", "PORT", "ADDRESS", "SUBNETS"]);
+    for host in &report.hosts {
+        let lost = host.lost_subnets.iter().map(|subnet| format!("{subnet} (lost)"));
+        let subnets: Vec<String> = host.subnets.iter().cloned().chain(lost).collect();
+        table.row(vec![
+            format!("{}{}", cell(&host.node), if host.down { " (down)" } else { "" }),
+            cell(host.device.as_deref().unwrap_or("off")),
+            cell(&host.port.map(|port| port.to_string()).unwrap_or_default()),
+            cell(&host.address),
+            cell(&subnets.join(", ")),
+        ]);
+    }
+    table.print(NO_NETWORK)?;
+    match report.container_pool.zip(report.service_pool) {
+        Some((containers, services)) => {
+            render::print_line(&format!("\nPools: {containers} for containers, {services} for services"))
+        }
+        None => Ok(()),
+    }
+}
