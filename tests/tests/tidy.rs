@@ -133,6 +133,46 @@ fn every_module_opens_with_what_it_is_for() {
     assert!(silent.is_empty(), "no `//!` at the top:\n{}", silent.join("\n"));
 }
 
+/// The lines of code in `node/core` that have a word, in the files selected by their path below `src/`. Tests, comments
+/// and strings do not count.
+fn core_lines_with(word: &str, is_selected: impl Fn(&str) -> bool) -> Vec<String> {
+    let mut found = Vec::new();
+    for path in sources() {
+        let file = relative(&path);
+        if is_test_file(&file) || !file.strip_prefix("node/core/src/").is_some_and(&is_selected) {
+            continue;
+        }
+        let text = fs::read_to_string(&path).expect("text");
+        let lines = without_tests(&text).into_iter().filter(|line| has_word(line, word));
+        found.extend(lines.map(|line| format!("{file}: {}", line.trim())));
+    }
+    found
+}
+
+/// True if a line imports a word, or has it in a path.
+fn has_word(line: &str, word: &str) -> bool {
+    let code: String = line.split("//").next().unwrap_or_default().split('"').step_by(2).collect();
+    let mut paths = code.split(|c: char| !(c.is_alphanumeric() || matches!(c, '_' | ':')));
+    let is_import = line.trim_start().starts_with("use ") || line.contains(" use ");
+    paths.any(|path| path.split("::").any(|part| part == word) && (is_import || path.contains("::")))
+}
+
+#[test]
+fn core_does_not_import_query() {
+    let found = core_lines_with("query", |file| !file.starts_with("query/"));
+    assert!(found.is_empty(), "move what both need out of query:\n{}", found.join("\n"));
+    assert!(!core_lines_with("text", |file| file.starts_with("query/")).is_empty(), "the search finds no imports");
+}
+
+#[test]
+fn subsystems_do_not_import_the_node() {
+    let folders = ["claims/", "rollout/", "storage/", "placement/", "forecast/", "view/", "contract/"];
+    let is_subsystem = |file: &str| folders.iter().any(|folder| file.starts_with(folder));
+    let mut found = core_lines_with("Node", is_subsystem);
+    found.retain(|line| line.contains("use crate::") || line.contains("crate::Node") || line.contains("engine::Node"));
+    assert!(found.is_empty(), "take a Snapshot and return what has to be done:\n{}", found.join("\n"));
+}
+
 #[test]
 fn pure_packages_depend_on_nothing_that_does_io() {
     for package in PURE {

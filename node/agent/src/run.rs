@@ -14,10 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::{
-    DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
+    AtHand, DriverEvent, Event, EventReason, Input, Output, Outputs, Reply, Request, RequestId, TrustEvent,
 };
 use dunlin_core::images::{self, Pinning};
-use dunlin_core::poison::AtHand;
 use dunlin_core::{Node, query};
 use dunlin_gossip::contract::{GossipEvent, GossipInput, GossipOutput, PersistSeq};
 use dunlin_gossip::id::{Generation, NodeId};

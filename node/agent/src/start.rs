@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dunlin_core::Node;
-use dunlin_core::contract::{DriverEvent, NodeConfig, NodeEvent, Outputs};
-use dunlin_core::poison::AtHand;
+use dunlin_core::contract::{AtHand, DriverEvent, NodeConfig, NodeEvent, Outputs};
 use dunlin_gossip::contract::Boot;
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::id::{ClusterId, NodeId};

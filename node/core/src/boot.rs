@@ -18,9 +18,13 @@ use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
 use crate::allocation::{Claimed, Own};
+use crate::claims::rebalance;
 use crate::contract::{Adopted, ClaimEvent, DriverCommand, NodeConfig, NodeEvent, Output, Outputs};
 use crate::dns_names::Names;
 use crate::engine::Node;
+use crate::rollout::failure;
+use crate::snapshot::snapshot;
+use crate::storage::homes::VolumeHomes;
 use crate::view::View;
 
 /// For so long after a boot an owner that nobody has heard of is not taken for down.
@@ -159,15 +163,15 @@ impl Node {
     /// What the boots of others do not tell: names and replicas as the base has them, but for what is ours.
     pub(crate) fn begin_upon(&mut self, base: &Base) {
         self.names = base.names.clone();
-        base.untaken.iter().for_each(|replica| self.schedule.mark(replica.clone()));
+        base.untaken.iter().for_each(|replica| self.scheduler.mark(replica.clone()));
         let own = base.view.nodes().get(&self.me).into_iter().flat_map(|known| known.allocations.values());
         for alloc in own {
             self.names.place(&alloc.replica, self.me);
-            self.schedule.mark(alloc.replica.clone());
+            self.scheduler.mark(alloc.replica.clone());
         }
         let global = self.view.services().iter().filter(|(_, force)| force.service.mode.is_global());
         let own = global.map(|(service, _)| ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) });
-        own.for_each(|replica| self.schedule.mark(replica));
+        own.for_each(|replica| self.scheduler.mark(replica));
     }
 
     /// When the grace of the boot is over, owners that nobody has heard of count as down.
@@ -179,7 +183,7 @@ impl Node {
         self.view.grace = false;
         let unheard = self.view.nodes().values().filter(|n| n.state.is_none());
         let replicas: Vec<_> = unheard.flat_map(|n| n.allocations.values().map(|a| a.replica.clone())).collect();
-        replicas.into_iter().for_each(|replica| self.schedule.mark(replica));
+        replicas.into_iter().for_each(|replica| self.scheduler.mark(replica));
         self.release_followers(None);
         // A run of theirs that held up the next one does so no longer.
         self.look_at_calendar();
@@ -191,6 +195,7 @@ impl Node {
             return;
         }
         self.start.adopted = true;
+        self.scheduler.on_adopted();
         let mut found: BTreeMap<AllocId, Adopted> = found.into_iter().map(|a| (a.alloc, a)).collect();
         // Peers may know better by now what the boot before said last, if the disk is a little older than they are.
         let mut claims = claims(self.gossip.state(), self.me);
@@ -200,7 +205,7 @@ impl Node {
             }
         }
         self.adopt_addresses(&mut claims, &found, now, wall);
-        self.recall_vacant(&claims, &found);
+        self.homes = VolumeHomes::restore(self.snapshot(), &claims, &found);
         // The driver keeps the output of what ended last, and learns that order from here.
         let mut claims: Vec<(AllocId, Allocation)> = claims.into_iter().collect();
         claims.sort_by_cached_key(|(_, record)| self.ended_at(record));
@@ -220,13 +225,13 @@ impl Node {
         self.shed(now, out);
         self.config.header.adopted = self.owned.map.keys().copied().collect();
         self.stage_header();
-        self.mark_all_own();
-        self.count_share_before();
-        self.resume_rollouts(now);
+        self.scheduler.mark_all_own(&self.owned);
+        self.rebalancer.on_adopted(snapshot!(self));
+        self.view.services().keys().for_each(|service| self.scheduler.watch_rollout(&self.view, service, now));
         self.resume_leases(now);
         self.jobs.look(now);
         self.names.node(self.me);
-        self.schedule.sweep(now);
+        self.scheduler.sweep(now);
     }
 
     /// All that was deployed is known now: what was adopted without knowing its service is judged by that.
@@ -288,7 +293,7 @@ impl Node {
             if self.view.update_policy(&replica.service).order == UpdateOrder::StartFirst {
                 continue;
             }
-            let mut before = self.own_of(&replica);
+            let mut before = self.snapshot().own_of(&replica);
             before.retain(|other| *other != id && self.owned.map.get(other).is_some_and(Own::may_run));
             self.owned.map.get_mut(&id).into_iter().for_each(|own| own.after.extend(&before));
         }
@@ -310,7 +315,8 @@ impl Node {
         let was_ready = record.ready;
         let claimed = if ended { Claimed::Durable } else { Claimed::Staged };
         let mut own = Own::new(record, service, claimed, now);
-        own.was_ready = own.record.ready_once || self.was_ready_at(&own.record.replica, own.record.revision);
+        own.was_ready =
+            own.record.ready_once || failure::was_ready_at(self.snapshot(), &own.record.replica, own.record.revision);
         own.attempt = found.as_ref().map_or(own.record.restarts + 1, |f| f.attempt);
         let runs = found.as_ref().is_some_and(|f| f.exit.is_none());
         if stopping && !runs {
@@ -337,7 +343,9 @@ impl Node {
             own.record.phase = if found.is_some() { Phase::Running } else { Phase::Pending };
             own.well = was_ready;
         }
-        self.resume_relief(&mut own, now);
+        if self.config.rebalance > 0 {
+            rebalance::begin_relief(&mut own, now);
+        }
         self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
         let event = if runs { ClaimEvent::Adopted } else { ClaimEvent::Restored };
         self.log.replica(self.me, &own.record.replica, event);

@@ -1,8 +1,15 @@
-//! The node: composes gossip, the typed world, placement, own allocations, requests and names; it has no rule of its own.
+//! The node: it passes inputs to the subsystems and carries out what they decide. It has no rule of its own.
 //!
 //! One call is: the input goes where it belongs, events of the gossip engine change the world, and a bounded slice of what
 //! that made necessary is done, in `due`. What is left is done at an immediate deadline. A packet that changed nothing
 //! costs nothing beyond gossip, and a health check a look at our own allocations.
+
+mod changes;
+mod claims;
+mod due;
+mod notices;
+mod rollouts;
+mod volumes;
 
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -13,36 +20,33 @@ use dunlin_gossip::contract::{
 };
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{Allocation, Flaps, ReplicaKey, Slot};
+use dunlin_gossip::model::Flaps;
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
-use dunlin_gossip::wire::{Kind, RecordId};
+use dunlin_gossip::wire::RecordId;
 
 use crate::allocation::past::Past;
 use crate::allocation::{Owned, earliest};
 use crate::boot::{Base, Start, gossip_config};
-use crate::claims::holddown;
-use crate::claims::isolation::Isolation;
-use crate::claims::rebalance::Share;
-use crate::claims::schedule::Schedule;
-use crate::contract::{
-    AllocationEvent, DesiredEvent, DriverEvent, Input, NetworkEvent, NodeConfig, NodeEvent, Output, Outputs,
-};
+use crate::claims::rebalance::Rebalancer;
+use crate::claims::{Scheduler, holddown};
+use crate::contract::{DriverEvent, Input, NodeConfig, NodeEvent, Output, Outputs};
 use crate::counts::Counts;
-use crate::dns_names::{self, Names};
+use crate::dns_names::Names;
 use crate::event_log::Log;
 use crate::jobs::Jobs;
 use crate::jobs::cron::Crons;
 use crate::lease::Majority;
 use crate::network::Network;
-use crate::nodes::drain::Draining;
 use crate::nodes::leave::Leaving;
 use crate::nodes::tokens::Tokens;
 use crate::requests::ack::Acks;
-use crate::requests::is_there;
 use crate::requests::merge::Merges;
-use crate::rollout::wave::Waves;
-use crate::view::{Change, ServiceChange, View};
+use crate::rollout::RolloutEditor;
+use crate::rollout::wave::{Waves, own_waves};
+use crate::snapshot::{Snapshot, snapshot};
+use crate::storage::homes::VolumeHomes;
+use crate::view::View;
 
 /// Outputs for which a buffer is kept between calls.
 const KEPT_OUTPUTS: usize = 32;
@@ -55,8 +59,7 @@ pub struct Node {
     pub(crate) me: NodeId,
     pub(crate) gossip: Gossip,
     pub(crate) view: View,
-    pub(crate) schedule: Schedule,
-    pub(crate) isolation: Isolation,
+    pub(crate) scheduler: Scheduler,
     /// How often others told this boot that they held it for dead, as far as its header says it.
     pub(crate) flaps: u64,
     pub(crate) owned: Owned,
@@ -78,8 +81,8 @@ pub struct Node {
     pub(crate) own_at: Option<Instant>,
     /// When to look for orders of nodes that are gone.
     pub(crate) orders_at: Option<Instant>,
-    pub(crate) draining: Draining,
-    pub(crate) share: Share,
+    pub(crate) rebalancer: Rebalancer,
+    pub(crate) homes: VolumeHomes,
     pub(crate) jobs: Jobs,
     pub(crate) crons: Crons,
     pub(crate) tokens: Tokens,
@@ -149,8 +152,8 @@ impl Node {
         now: Instant,
     ) -> Self {
         let me = config.me;
-        let share = Share::new(config.rebalance, &gossip, me, now);
-        config.header.rebalancing_since = share.begun();
+        let rebalancer = Rebalancer::new(config.rebalance, &gossip, me, now);
+        config.header.rebalancing_since = rebalancer.resumed_epoch();
         config.header.flaps = holddown::at_boot(&gossip, me, config.crashed);
         let network = Network::load(gossip.state(), me, &mut config.header);
         view.set_header(me, Some(Arc::new(config.header.clone())));
@@ -162,8 +165,7 @@ impl Node {
             me,
             gossip,
             view,
-            schedule: Schedule::default(),
-            isolation: Isolation::default(),
+            scheduler: Scheduler::default(),
             flaps: 0,
             owned: Owned::default(),
             start,
@@ -179,8 +181,8 @@ impl Node {
             left: false,
             own_at: None,
             orders_at: Some(now),
-            draining: Draining::default(),
-            share,
+            rebalancer,
+            homes: VolumeHomes::default(),
             jobs: Jobs::new(now),
             crons: Crons::default(),
             tokens: Tokens::new(now),
@@ -193,12 +195,26 @@ impl Node {
         }
     }
 
+    /// Marks all names, and all replicas that need an owner, after a start from the disk.
+    fn look_at_all(&mut self) {
+        self.view.untaken().into_iter().for_each(|replica| self.scheduler.mark(replica));
+        self.view.services().keys().for_each(|service| self.names.service(service));
+        for (node, known) in self.view.nodes() {
+            if known.header.is_some() {
+                self.names.node(*node);
+            }
+        }
+    }
+
     fn begin(&mut self, unreadable: &[RecordId], now: Instant, wall: Wall, out: &mut Outputs) {
         let before = out.list.len();
         unreadable.iter().for_each(|id| self.unreadable(id));
         let left_out: Vec<RecordId> = self.view.left_out().cloned().collect();
         left_out.iter().for_each(|id| self.left_out(id));
-        self.begin_waves();
+        for (stack, wave) in own_waves(self.snapshot()) {
+            let verdict = self.waves.judge_at_boot(&self.view, &stack, &wave);
+            self.publish_verdict(&stack, verdict);
+        }
         self.tell_flaps(self.me, Flaps::default(), wall);
         self.look_at_calendar();
         if self.gossip.roster().is_removed(self.me) {
@@ -271,6 +287,15 @@ impl Node {
         &self.gossip
     }
 
+    /// What subsystems may read. Use `snapshot!` where one of them is borrowed mutably.
+    pub(crate) const fn snapshot(&self) -> Snapshot<'_> {
+        snapshot!(self)
+    }
+
+    pub(crate) const fn rollout_editor(&self) -> RolloutEditor<'_> {
+        RolloutEditor::new(self.snapshot())
+    }
+
     /// What this boot has put out.
     #[must_use]
     pub fn counts(&self) -> Counts {
@@ -340,150 +365,10 @@ impl Node {
         }
     }
 
-    fn on_changed(&mut self, id: &RecordId, now: Instant, wall: Wall, out: &mut Outputs) {
-        out.cost += 1;
-        if id.writer() == Some(self.me) {
-            self.look_after_own(now);
-            return;
-        }
-        if id.kind == Kind::VOTERS && *id == RecordId::voters() {
-            self.on_voter_list(now, wall);
-        }
-        let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| self.flaps_of(node));
-        match self.view.apply(self.gossip.state(), id, now, wall) {
-            Change::Nothing => {}
-            Change::Services(changes) => {
-                changes.iter().for_each(|change| self.on_service(change, now));
-                self.release_followers(None);
-            }
-            Change::Rollout { service, services } => self.on_rollout(&service, &services, now),
-            Change::Allocation { node, before, after, begins } => {
-                self.on_allocation(node, before.as_deref(), after.as_deref(), now);
-                // This can be heard before what the others of its service wait for here.
-                after.iter().filter(|_| begins).for_each(|claim| self.look_at_slots(&claim.replica.service));
-            }
-            Change::Header(node) => {
-                self.tell_flaps(node, flaps.unwrap_or_default(), wall);
-                self.names.node(node);
-                self.release_followers(None);
-                self.schedule.sweep(now);
-            }
-            Change::Refusal(replica) => {
-                self.release_followers(None);
-                self.mark_turns(&replica.service);
-                self.schedule.mark(replica);
-                self.schedule.sweep(now);
-            }
-            Change::Token(token) => self.on_token(id, token, now),
-            Change::Finish(replica) => self.on_finish(&replica, now),
-            Change::Wave(stack, by) => self.on_wave(&stack, by),
-            Change::Orders(node) => self.on_orders(node, now, out),
-            Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now, wall),
-            Change::VirtualAddress { service, from, to } => {
-                self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });
-            }
-            Change::Unreadable => self.unreadable(id),
-            Change::LeftOut => self.left_out(id),
-        }
-        self.mark_unwanted(id);
-        self.mark_contested(id);
-        self.merges.on_changed(self.gossip.state(), id, self.me);
-        self.tell_of_foreign_fields(id);
-    }
-
-    pub(crate) fn on_service(&mut self, change: &ServiceChange, now: Instant) {
-        let ServiceChange { service, before } = change;
-        let after = self.view.services().get(service).cloned();
-        let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
-        self.schedule.mark_all(service, count(before.as_ref()).max(count(after.as_ref())), self.me);
-        self.mark_own(|record| record.service == *service);
-        self.jobs.sweep(now);
-        self.crons.look(service);
-        let runs: Vec<Slot> = self.view.open_runs(service).collect();
-        runs.into_iter().for_each(|slot| self.schedule.mark(ReplicaKey { service: service.clone(), slot }));
-        let event = match (&before, &after) {
-            (None, Some(force)) => DesiredEvent::ServiceAdded { revision: force.revision },
-            (Some(_), None) => DesiredEvent::ServiceRemoved,
-            (Some(old), Some(new)) if old.revision != new.revision => {
-                DesiredEvent::ServiceUpdated { from: old.revision, to: new.revision }
-            }
-            (Some(old), Some(new)) => DesiredEvent::ServiceScaled { from: count(Some(old)), to: count(Some(new)) },
-            (None, None) => return,
-        };
-        self.log.service(service, event);
-        self.names.service(service);
-        self.schedule.sweep(now);
-    }
-
-    fn on_allocation(&mut self, node: NodeId, before: Option<&Allocation>, after: Option<&Allocation>, now: Instant) {
-        self.names.allocation(node, before, after);
-        let Some(alloc) = after.or(before) else { return };
-        if after.is_none() {
-            self.past.record(node, alloc);
-        }
-        self.on_company(before, after, now);
-        let replica = self.view.shared(&alloc.replica);
-        if matches!(replica.slot, Slot::Run(..)) {
-            self.crons.look(&replica.service);
-        }
-        self.watch_rollout(&replica.service, now);
-        self.mark_turns(&replica.service);
-        self.mark_leaving(&replica.service, now);
-        self.release_followers(Some(&replica.service));
-        self.schedule.mark(replica);
-        if before.map(|b| b.phase) != after.map(|a| a.phase) {
-            let event = after.map_or(AllocationEvent::Gone, |a| AllocationEvent::PhaseChanged { phase: a.phase });
-            self.log.replica(node, &alloc.replica, event);
-        }
-    }
-
     /// True if it is this node that does what one is enough for: the first of the members that are alive.
     pub(crate) fn is_first_alive(&self) -> bool {
         let is_before = |(node, state): (NodeId, MemberState)| state == MemberState::Alive && node < self.me;
         !self.gossip.members().any(is_before)
-    }
-
-    pub(crate) fn mark_own(&mut self, which: impl Fn(&ReplicaKey) -> bool) {
-        let own = self.owned.map.values().map(|own| &own.record.replica);
-        own.filter(|replica| which(replica)).for_each(|replica| self.schedule.mark(replica.clone()));
-    }
-
-    pub(crate) fn mark_all_own(&mut self) {
-        self.mark_own(|_| true);
-    }
-
-    pub(crate) fn on_member(
-        &mut self,
-        node: NodeId,
-        state: MemberState,
-        reason: MemberReason,
-        now: Instant,
-        out: &mut Outputs,
-    ) {
-        if node == self.me {
-            return;
-        }
-        let before = self.view.set_member(node, state);
-        if before == Some(state) {
-            return;
-        }
-        // What the roster says was told when it said so.
-        if !matches!(reason, MemberReason::Removed | MemberReason::Forgotten) {
-            self.log.member(node, state, reason);
-        }
-        if !is_there(state) && !self.gossip.members().any(|(other, state)| other != self.me && is_there(state)) {
-            self.acks.alone();
-        }
-        self.watch_isolation(node, state, reason, now);
-        self.share.disturbed(self.view.nodes().len(), now);
-        self.majority_member(node, state, now);
-        if dns_names::is_told_otherwise(before, state) {
-            self.names.node(node);
-        }
-        self.look_at_homes(node, now);
-        self.mark_node(node, now, out);
-        self.release_followers(None);
-        self.schedule.sweep(now);
     }
 
     /// Accepts and claims nothing more, and says so to everybody who waits.

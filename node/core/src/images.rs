@@ -14,8 +14,8 @@ use dunlin_gossip::model::{DriverKind, Image, Service, ServiceName, ServiceSpec,
 use dunlin_gossip::time::Wall;
 use serde::{Deserialize, Serialize};
 
-use crate::requests::listed;
 use crate::storage::apply::renew_dependents;
+use crate::text::listed;
 use crate::view::View;
 
 /// The label of a pinned specification that holds its image as the file names it.

@@ -6,8 +6,8 @@
 //! it fits, puts its claim on disk, and only then tells its driver to start it. When it runs, or its health check passes,
 //! the allocation's record says so to everybody, and names point to it.
 //!
-//! Reading order: [`contract`], [`view`], `engine`, [`placement`], [`claims`], `allocation`, `rollout`, [`requests`], `nodes`,
-//! [`jobs`], [`storage`], [`lease`], `network`, `boot`, [`query`].
+//! Reading order: [`contract`], [`view`], `snapshot`, `engine`, [`placement`], [`claims`], `allocation`, `rollout`,
+//! [`requests`], `nodes`, [`jobs`], [`storage`], [`lease`], `network`, `boot`, `forecast`, [`query`].
 //!
 //! This crate must never read a clock, touch a file, a socket or a process, or decide by anything that two nodes with the
 //! same knowledge could see differently.
@@ -20,21 +20,24 @@ mod allocation;
 pub mod amount;
 mod boot;
 pub mod claims;
+mod conflicts;
 pub mod contract;
 mod counts;
 mod dns_names;
 mod engine;
 mod event_log;
+mod forecast;
 pub mod images;
 pub mod jobs;
 pub mod lease;
 mod network;
 mod nodes;
 pub mod placement;
-pub mod poison;
+mod poison;
 pub mod query;
 pub mod requests;
 mod rollout;
+mod snapshot;
 pub mod storage;
 #[cfg(test)]
 mod test_node;

@@ -10,40 +10,10 @@
 //! Never: a decision about what a record means, or a record dropped.
 
 use alloc::collections::BTreeSet;
-use alloc::sync::Arc;
-use core::sync::atomic::{AtomicU64, Ordering};
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::state::State;
 use dunlin_gossip::wire::RecordId;
-
-use crate::contract::NodeEvent;
-use crate::engine::Node;
-use crate::text::register_text;
-
-/// Nothing.
-const NONE: u64 = 0;
-
-/// Which record is acted on: its hash. Shared by a node and its shell.
-#[derive(Clone, Debug, Default)]
-pub struct AtHand(Arc<AtomicU64>);
-
-impl AtHand {
-    /// The record that was at hand last, if any was.
-    #[must_use]
-    pub fn last(&self) -> Option<u64> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|hash| *hash != NONE)
-    }
-
-    pub(crate) fn take(&self, hash: u64) {
-        self.0.store(hash, Ordering::Relaxed);
-    }
-
-    /// What was at hand was done.
-    pub(crate) fn done(&self) {
-        self.take(NONE);
-    }
-}
 
 /// What is left out.
 #[derive(Clone, Debug, Default)]
@@ -74,27 +44,9 @@ impl Skip {
     }
 }
 
-impl Node {
-    /// A record's meaning is not understood here.
-    pub(crate) fn unreadable(&mut self, id: &RecordId) {
-        self.log.node(
-            self.me,
-            NodeEvent::RecordUnreadable { record: id.clone(), version: self.config.header.version.clone() },
-        );
-    }
-
-    /// A record is left out.
-    pub(crate) fn left_out(&mut self, id: &RecordId) {
-        self.log.node(
-            self.me,
-            NodeEvent::RecordPoisoned { record: register_text(id), version: self.config.header.version.clone() },
-        );
-    }
-}
-
 /// For tests alone: panics over a service whose environment asks for it at this place, `read` or `act`.
 #[cfg(feature = "poison")]
-pub(crate) fn taste(service: &dunlin_gossip::model::Service, place: &str) {
+pub(crate) fn panic_if_poisoned_for_tests(service: &dunlin_gossip::model::Service, place: &str) {
     assert!(
         service.spec.environment.get("POISON_FOR_TESTS").is_none_or(|wanted| wanted != place),
         "a poison record was swallowed (as a test asked for)"
@@ -103,4 +55,4 @@ pub(crate) fn taste(service: &dunlin_gossip::model::Service, place: &str) {
 
 /// Without the feature there is no poison.
 #[cfg(not(feature = "poison"))]
-pub(crate) const fn taste(_service: &dunlin_gossip::model::Service, _place: &str) {}
+pub(crate) const fn panic_if_poisoned_for_tests(_service: &dunlin_gossip::model::Service, _place: &str) {}

@@ -13,9 +13,9 @@ use dunlin_gossip::rng::Seed;
 use dunlin_gossip::time::{Instant, Wall};
 use dunlin_gossip::wire::{Record, WireVersion};
 
+use crate::contract::AtHand;
 use crate::contract::{NodeConfig, Outputs};
 use crate::engine::Node;
-use crate::poison::AtHand;
 
 /// The time on its wall clock.
 pub(crate) const WALL: Wall = Wall(1_700_000_000_000);

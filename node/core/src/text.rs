@@ -5,6 +5,7 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use dunlin_gossip::id::{NodeId, hex};
 use dunlin_gossip::model::{NodeName, ReplicaKey, Slot, TokenId};
@@ -78,6 +79,17 @@ pub fn bytes(amount: u64) -> String {
     } else {
         format!("{}.{} {unit}", tenths / 10, tenths % 10)
     }
+}
+
+/// The most names that one list shows.
+const MAX_NAMED: usize = 5;
+
+/// Joins the first few names, and says how many more there are.
+pub(crate) fn listed(mut names: Vec<String>) -> String {
+    let more = names.len().saturating_sub(MAX_NAMED);
+    names.truncate(MAX_NAMED);
+    let more = if more > 0 { alloc::format!(" and {more} more") } else { String::new() };
+    names.join(", ") + &more
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use dunlin_core::contract::AtHand;
 use dunlin_core::contract::NodeConfig;
-use dunlin_core::poison::AtHand;
 use dunlin_core::{Counts, Node};
 use dunlin_gossip::engine::Timing;
 use dunlin_gossip::hash::mix;

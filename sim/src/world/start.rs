@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
-use dunlin_core::claims::rules;
+use dunlin_core::claims::{ports, rules};
 use dunlin_core::contract::{
     Ack, DriverCommand, DriverEvent, Input, NodeConfig, Output, Outputs, ProbeOutcome, Request, RequestId,
 };
@@ -309,7 +309,7 @@ impl Site {
     fn claim(&mut self, replica: &ReplicaKey, force: &InForce, devices: Vec<DeviceHold>) -> Option<Record> {
         let none = BTreeSet::new();
         let range = &self.config.port_range;
-        let ports = rules::choose_ports(&force.service.spec, replica, self.node, range, &self.ports, &none).ok()?;
+        let ports = ports::choose(&force.service.spec, replica, self.node, range, &self.ports, &none).ok()?;
         self.ports.extend(ports.iter().map(|port| (port.protocol, port.outer)));
         let epoch = rules::next_epoch(self.state.clock().max(Hlc::from_wall(self.wall)), None);
         let (id, mut claim) = rules::first(self.node, replica, force, ports, devices, epoch, self.wall);

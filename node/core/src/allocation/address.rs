@@ -11,23 +11,10 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use dunlin_gossip::model::{AllocId, NodeHeader, Phase, Probe, PublishedPort, Reach, ServiceSpec};
 use dunlin_gossip::time::Instant;
 
-use super::Own;
 use super::state::Cue;
+use super::{AddressState, Own};
 use crate::contract::{AddressReport, AllocationEvent, Outputs};
 use crate::engine::Node;
-
-/// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum AddressState {
-    /// Nothing speaks against it.
-    Usable,
-    /// The run started while the node had another address. The next report decides.
-    Changed,
-    /// The host lacks the node's address.
-    Missing,
-    /// The run was told to stop, and the next one will listen at the right addresses.
-    Restarting,
-}
 
 /// Why a run has to restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,7 +125,7 @@ impl Node {
         own.record.restarts = own.record.restarts.saturating_add(1);
         let service = own.record.replica.service.clone();
         self.touched(id, now, true);
-        self.mark_users_of(&service);
+        self.owned.users_of(&service).for_each(|user| self.scheduler.mark(user.clone()));
         self.try_start(id, now, out);
     }
 }

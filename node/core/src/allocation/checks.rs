@@ -67,4 +67,13 @@ impl Node {
         let trial = Box::new(Trial { probe, ports, address, timeout });
         out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }
+
+    /// Makes an allocation ready if it has waited for [`MIN_UPTIME`](super::uptime::MIN_UPTIME).
+    pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
+        let Some(own) = self.owned.map.get_mut(&id) else { return };
+        if own.uptime.take_due(now) && own.record.phase == Phase::Running && !own.killing {
+            own.ready(now);
+            self.touched(id, now, true);
+        }
+    }
 }

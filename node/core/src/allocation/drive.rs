@@ -22,6 +22,8 @@ use crate::contract::{
     StartSpec,
 };
 use crate::engine::Node;
+use crate::snapshot::snapshot;
+use crate::storage::homes;
 use crate::view::{held, offered};
 
 /// A command that is not answered is repeated after this time (beyond a stop's grace).
@@ -63,7 +65,7 @@ impl Node {
         now: Instant,
         out: &mut Outputs,
     ) {
-        self.moved_in(id);
+        self.homes.on_started(snapshot!(self), id);
         let Some(own) = self.owned.map.get_mut(&id) else { return self.stop_stray(id, now, out) };
         if attempt != own.attempt || own.record.phase != Phase::Starting || !own.step(Cue::Started) {
             return;
@@ -167,7 +169,7 @@ impl Node {
                 own.step(if well { Cue::EndWell } else { Cue::EndBadly });
                 own.claimed = Claimed::Staged;
                 self.touched(id, now, true);
-                self.schedule.sweep(now);
+                self.scheduler.sweep(now);
                 self.jobs.look(now);
                 self.start_after(id, now, out);
             }
@@ -180,7 +182,7 @@ impl Node {
         let event =
             if exit.is_success() { AllocationEvent::Exited { detail } } else { AllocationEvent::Crashed { detail } };
         self.log.replica(self.me, &replica, event);
-        self.mark_users_of(&replica.service);
+        self.owned.users_of(&replica.service).for_each(|user| self.scheduler.mark(user.clone()));
         self.try_start(id, now, out);
     }
 
@@ -274,7 +276,7 @@ impl Node {
         let may_start = (!own.is_leased() || self.lease_of(id, now).is_some()) && has_room();
         let peers = self.owned.select_peers(own).filter(|_| may_start);
         if peers.is_none() && self.owned.lost_peer(own).is_some() {
-            self.schedule.mark(own.record.replica.clone());
+            self.scheduler.mark(own.record.replica.clone());
         }
         let Some(own) = self.owned.map.get_mut(&id) else { return };
         let Some(peers) = peers else {
@@ -315,7 +317,7 @@ impl Node {
             limits: spec.limits,
             pids_limit: spec.pids_limit,
             devices: device_numbers(&own.record, &self.config.header),
-            data: self.data_here(&own.record.replica, spec),
+            data: homes::data_here(self.snapshot(), &own.record.replica, spec),
             peers: own.joined.iter().map(|(service, run)| (service.clone(), run.alloc)).collect(),
             stop: spec.stop.clone(),
             may_be_done: service.mode.job().is_some() || spec.restart.condition != RestartCondition::Any,
@@ -378,12 +380,12 @@ impl Node {
         if own.attempt > 0 {
             out.push(Output::Driver(DriverCommand::Forget { alloc: id }));
         }
-        self.mark_leaving(&own.record.replica.service, now);
+        self.scheduler.mark_draining(&self.view, &own.record.replica.service, now);
         self.release_followers(Some(&own.record.replica.service));
-        self.mark_users_of(&own.record.replica.service);
+        self.owned.users_of(&own.record.replica.service).for_each(|user| self.scheduler.mark(user.clone()));
         self.lease_over(&own.record.replica);
-        self.schedule.mark(own.record.replica);
-        self.schedule.sweep(now);
+        self.scheduler.mark(own.record.replica);
+        self.scheduler.sweep(now);
         self.start_after(id, now, out);
     }
 

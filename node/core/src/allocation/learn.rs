@@ -4,13 +4,14 @@
 //! default's business: a learnt reservation is kept as far as there is room, and makes way for a replica that fits nowhere
 //! else. So it makes nothing wait, moves nothing, restarts nothing, and never promises what the node does not give.
 
+mod handlers;
+
 use alloc::collections::VecDeque;
 
-use dunlin_gossip::model::{AllocId, Phase, Resources, ServiceKey, ServiceSpec};
+use dunlin_gossip::model::{Resources, ServiceKey, ServiceSpec};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
-use crate::engine::Node;
 use crate::view::View;
 
 /// Use is judged in spans of this length: a peak of a moment is none.
@@ -110,41 +111,6 @@ impl Own {
         let before = (self.record.reservation, self.record.learnt);
         (self.record.reservation, self.record.learnt) = (amount, amount.minus(&stated));
         before != (self.record.reservation, self.record.learnt)
-    }
-}
-
-impl Node {
-    /// A driver saw what an allocation uses.
-    pub(crate) fn on_used(&mut self, id: AllocId, used: Resources, now: Instant) {
-        let left = self.view.nodes().get(&self.me).map(|known| known.room().base).unwrap_or_default();
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        let Some(service) = own.service.as_ref().filter(|service| learns(&service.spec)) else { return };
-        if !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy)
-            || !own.learning.saw(used, now)
-        {
-            return;
-        }
-        let before = own.record.reservation;
-        let after = granted(&service.spec, before, own.learning.wish(before), left);
-        if own.reserve(after) {
-            self.touched(id, now, false);
-            self.schedule.sweep(now);
-        }
-    }
-
-    /// Gives learnt reservations back to what was stated: nothing shall have to stop for them, nor to wait. What is still
-    /// used is learnt again.
-    pub(crate) fn give_back(&mut self, now: Instant) {
-        let mut given = alloc::vec::Vec::new();
-        for (id, own) in &mut self.owned.map {
-            let Some(service) = own.service.as_ref() else { continue };
-            let (stated, reserved) = (service.spec.reservation, own.record.reservation);
-            let least = granted(&service.spec, reserved, stated, Resources::default());
-            if own.reserve(least) {
-                given.push(*id);
-            }
-        }
-        given.into_iter().for_each(|id| self.touched(id, now, true));
     }
 }
 

@@ -25,7 +25,7 @@ impl Node {
         let force = self.view.services().get(&own.record.replica.service);
         let specs = own.spec().into_iter().chain(force.map(|force| &force.service.spec));
         let naming = specs.map(|spec| spec.naming).max_by_key(|naming| naming.ttl).unwrap_or_default();
-        let most = if self.draining.over { HURRIED } else { Duration::MAX };
+        let most = if self.scheduler.draining().is_overdue() { HURRIED } else { Duration::MAX };
         dunlin_names::overtime(naming).min(most) + self.news()
     }
 

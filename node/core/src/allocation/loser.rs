@@ -7,7 +7,7 @@ use alloc::format;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Phase, Workload};
-use dunlin_gossip::time::{Duration, Instant};
+use dunlin_gossip::time::Instant;
 
 use super::Own;
 use super::uptime::MIN_UPTIME;
@@ -15,9 +15,6 @@ use crate::contract::Outputs;
 use crate::engine::Node;
 use crate::storage::homes::keeps_data;
 use crate::text::node_name;
-
-/// The longest grace period of a container that has nothing to save. A guess.
-pub(super) const SHORT_GRACE: Duration = Duration::from_secs(1);
 
 impl Own {
     /// True for a container that has only just started, has served nobody, and writes no lasting data.

@@ -28,36 +28,30 @@ mod uptime;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::PersistSeq;
 use dunlin_gossip::model::{
-    AllocId, Allocation, DeviceHold, Phase, PublishedPort, Refusal, ReplicaKey, Service, ServiceSpec, Slot, StopPolicy,
-    VolumeName, WHOLE,
+    AllocId, Allocation, DeviceHold, Phase, PublishedPort, Refusal, ReplicaKey, RevisionId, Service, ServiceSpec, Slot,
+    StopPolicy, WHOLE,
 };
 use dunlin_gossip::time::{Duration, Instant};
 use dunlin_gossip::wire::RecordId;
 
-use crate::claims::rebalance::Relieves;
-use crate::engine::Node;
 use crate::placement::{self, Room};
 use crate::view::held;
 
-use address::AddressState;
-pub(crate) use fetch::Fetch;
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::NodeId;
 pub(crate) use learn::Learning;
 use peers::Joined;
-pub use port::choose as choose_ports;
 pub(crate) use probe::Health;
 pub(crate) use reach::Listening;
 pub(crate) use restart::{Restarts, Verdict};
-use stray::Stray;
 use uptime::Uptime;
-
-/// So many own allocations are looked through sooner than the view finds a replica among all that the flock runs.
-const FEW: usize = 8;
 
 /// Changes that nobody waits for are published together after this time.
 pub(crate) const LAZY: Duration = Duration::from_secs(1);
@@ -72,6 +66,15 @@ pub(crate) enum Claimed {
     Asked(PersistSeq),
     /// On disk.
     Durable,
+}
+
+/// The claim on another node that an own allocation takes over for rebalancing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Relieves {
+    pub(crate) node: NodeId,
+    pub(crate) alloc: AllocId,
+    /// The own allocation must be ready by then.
+    pub(crate) until: Instant,
 }
 
 /// One allocation of this node.
@@ -116,7 +119,7 @@ pub(crate) struct Own {
     pub(crate) lingers: bool,
     /// Another node has its lease: it is left no time to end by itself.
     pub(crate) overtaken: bool,
-    /// It lost its claim right after its start, and gets [`loser::SHORT_GRACE`] at most.
+    /// It lost its claim right after its start, and gets [`SHORT_GRACE`] at most.
     has_short_grace: bool,
     pub(crate) publish: Option<Instant>,
     /// Of a job: when its time is over.
@@ -193,12 +196,18 @@ impl Own {
             return StopPolicy { signal: "SIGKILL".into(), grace: Duration::ZERO };
         }
         let stop = self.spec().map_or_else(Self::default_stop, |spec| spec.stop.clone());
-        if self.has_short_grace { StopPolicy { grace: stop.grace.min(loser::SHORT_GRACE), ..stop } } else { stop }
+        if self.has_short_grace { StopPolicy { grace: stop.grace.min(SHORT_GRACE), ..stop } } else { stop }
     }
 
     /// How to stop what is not known here.
     pub(crate) fn default_stop() -> StopPolicy {
         StopPolicy { signal: "SIGTERM".into(), grace: Duration::from_secs(10) }
+    }
+
+    /// True while this allocation takes over that claim, and therefore does not yield to it.
+    pub(crate) fn is_to_relieve(&self, node: NodeId, alloc: AllocId, now: Instant) -> bool {
+        let relieved = self.relieves.filter(|relieves| (relieves.node, relieves.alloc) == (node, alloc));
+        !self.record.ready_once && relieved.is_some_and(|relieves| now < relieves.until)
     }
 
     fn shares_a_port(&self, other: &Self) -> bool {
@@ -209,7 +218,7 @@ impl Own {
     }
 
     /// True if it is a claim on this replica. Slots are compared first: they nearly always tell, and sooner than names.
-    fn is_of(&self, replica: &ReplicaKey) -> bool {
+    pub(crate) fn is_of(&self, replica: &ReplicaKey) -> bool {
         let own = &self.record.replica;
         own.slot == replica.slot && own.service == replica.service
     }
@@ -267,16 +276,6 @@ pub(crate) fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant
     }
 }
 
-impl Node {
-    /// This node's allocations of a replica, in order. Where many run, the view finds them without a look at each.
-    pub(crate) fn own_of(&self, replica: &ReplicaKey) -> Vec<AllocId> {
-        let own = || self.owned.map.iter().filter(|(_, own)| own.is_of(replica)).map(|(id, _)| *id);
-        let known = || self.view.of_replica(replica).filter(|(node, ..)| *node == self.me).map(|(_, id, _)| id);
-        debug_assert!(own().eq(known()), "the view holds what this node claims");
-        if self.owned.map.len() <= FEW { own().collect() } else { known().collect() }
-    }
-}
-
 /// All allocations of this node, and what of them waits to be published.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Owned {
@@ -287,10 +286,6 @@ pub(crate) struct Owned {
     pub(crate) tokens: u64,
     /// What runs here without a claim. Nobody knows what it takes: nothing is started beside it.
     pub(crate) strays: BTreeMap<AllocId, Stray>,
-    /// Volumes that have their home here for what has not started yet.
-    pub(crate) vacant: BTreeSet<VolumeName>,
-    /// Volumes whose home here is still written down as that of nothing that has started, though something has.
-    pub(crate) occupied: BTreeSet<VolumeName>,
 }
 
 impl Owned {
@@ -327,4 +322,42 @@ impl Owned {
         let strays = self.strays.values().map(|stray| stray.again);
         self.map.values().filter_map(Own::deadline).chain(strays).min()
     }
+}
+
+/// The longest grace period of a container that has nothing to save. A guess.
+const SHORT_GRACE: Duration = Duration::from_secs(1);
+
+/// Whether other nodes reach a run at its node's address. Only a `Usable` run can be ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AddressState {
+    /// Nothing speaks against it.
+    Usable,
+    /// The run started while the node had another address. The next report decides.
+    Changed,
+    /// The host lacks the node's address.
+    Missing,
+    /// The run was told to stop, and the next one will listen at the right addresses.
+    Restarting,
+}
+
+/// Something that runs here without a claim, and was told to end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stray {
+    /// When it is told again.
+    again: Instant,
+    /// It was told before, and has not ended: it may never.
+    stays: bool,
+}
+
+/// An image that is to come before an own allocation makes way.
+#[derive(Clone, Debug)]
+pub(crate) struct Fetch {
+    /// For which revision, and which attempt at it: a new one is not kept waiting by what went before.
+    of: (RevisionId, Option<Hlc>),
+    image: String,
+    is_here: bool,
+    /// How often it was asked for since its driver last said something.
+    asked: u32,
+    /// Until when this holds. Then it is asked for again, if anything still waits for it.
+    until: Option<Instant>,
 }

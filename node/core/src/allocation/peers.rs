@@ -5,12 +5,10 @@
 //! policy does not apply, and no rollout counts a failure: the allocation itself did nothing wrong.
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 
 use dunlin_gossip::model::{AllocId, Phase, ReplicaKey, ServiceKey, ServiceName, Shared};
 
 use super::{Own, Owned};
-use crate::engine::Node;
 
 /// The run of a peer that an allocation has joined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +55,14 @@ impl Owned {
         self.map.iter().filter(move |(_, other)| is_peer(&other.record.replica.service)).map(|(id, other)| (*id, other))
     }
 
+    /// The own replicas that use a service as their peer.
+    pub(super) fn users_of<'a>(&'a self, peer: &'a ServiceKey) -> impl Iterator<Item = &'a ReplicaKey> {
+        let is_user = |own: &&Own| {
+            own.peers().any(|(name, _)| *name == peer.service) && own.record.replica.service.stack == peer.stack
+        };
+        self.map.values().filter(is_user).map(|own| &own.record.replica)
+    }
+
     /// Selects the runs that an allocation joins if it starts now. None while one of its peers cannot be joined.
     pub(crate) fn select_peers(&self, own: &Own) -> Option<Joined> {
         let select = |(peer, _): (&ServiceName, Shared)| {
@@ -97,17 +103,5 @@ impl Owned {
             }
         };
         own.peers().find(|(peer, shared)| !is_there(peer, *shared)).map(|(peer, _)| peer)
-    }
-}
-
-impl Node {
-    /// Has the allocations judged again that use a service as their peer, after a run of that service has ended.
-    pub(super) fn mark_users_of(&mut self, peer: &ServiceKey) {
-        let is_user = |own: &&Own| {
-            own.peers().any(|(name, _)| *name == peer.service) && own.record.replica.service.stack == peer.stack
-        };
-        let users: Vec<ReplicaKey> =
-            self.owned.map.values().filter(is_user).map(|own| own.record.replica.clone()).collect();
-        users.into_iter().for_each(|replica| self.schedule.mark(replica));
     }
 }

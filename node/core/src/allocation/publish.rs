@@ -14,10 +14,11 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Kind, RecordId, codec};
 
-use super::{Claimed, LAZY, Own, earliest};
+use super::{Claimed, LAZY, Own, Owned, earliest};
 use crate::claims::rules;
 use crate::contract::{AllocationEvent, Outputs, RefusalEvent};
 use crate::engine::Node;
+use crate::snapshot::snapshot;
 use crate::view::RefusalView;
 
 /// What we have just ended is on its way to the disk for no longer than this.
@@ -37,9 +38,9 @@ impl Node {
         if let Some(phase) = phase.filter(|_| before.as_ref().map(|b| b.phase) != phase) {
             self.log.replica(self.me, &replica, AllocationEvent::PhaseChanged { phase });
         }
-        self.schedule.mark(replica.clone());
-        self.mark_turns(&replica.service);
-        self.mark_leaving(&replica.service, now);
+        self.scheduler.mark(replica.clone());
+        self.scheduler.mark_outdated(snapshot!(self), &replica.service);
+        self.scheduler.mark_draining(&self.view, &replica.service, now);
         self.release_followers(Some(&replica.service));
         if urgent {
             self.stage_own(id);
@@ -177,21 +178,8 @@ impl Node {
             self.owned.refusals.iter().filter(is_over).map(|(replica, _)| replica.clone()).collect();
         if !gone.is_empty() {
             self.lift(gone);
-            self.schedule.sweep(now);
+            self.scheduler.sweep(now);
         }
-    }
-
-    /// True while one replica of a service tries whether that starts here by now, which it did not: the others wait for it.
-    pub(crate) fn is_on_trial(&self, service: &ServiceKey, revision: RevisionId) -> bool {
-        let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
-        let mut refusals = self.owned.refusals.range(first..).take_while(|(replica, _)| replica.service == *service);
-        let is_start = |refusal: &Refusal| matches!(refusal.reason, RefusalReason::StartFailed(_));
-        let tries = |own: &Own| {
-            let is_begun = matches!(own.record.phase, Phase::Pending | Phase::Starting);
-            is_begun && own.record.revision == revision && own.record.replica.service == *service
-        };
-        refusals.any(|(_, refusal)| refusal.revision == revision && is_start(refusal))
-            && self.owned.map.values().any(tries)
     }
 
     fn lift(&mut self, refusals: Vec<ReplicaKey>) {
@@ -233,4 +221,18 @@ impl Node {
 pub(super) fn fault(reason: &RefusalReason) -> Option<String> {
     let is_full = matches!(reason, RefusalReason::NoRoom | RefusalReason::PortTaken(_) | RefusalReason::NoDriver);
     (!is_full).then(|| reason.to_string())
+}
+
+impl Owned {
+    /// True while one replica of a service tries whether that starts here by now, which it did not: the others wait for it.
+    pub(crate) fn is_on_trial(&self, service: &ServiceKey, revision: RevisionId) -> bool {
+        let first = ReplicaKey { service: service.clone(), slot: Slot::Number(0) };
+        let mut refusals = self.refusals.range(first..).take_while(|(replica, _)| replica.service == *service);
+        let is_start = |refusal: &Refusal| matches!(refusal.reason, RefusalReason::StartFailed(_));
+        let tries = |own: &Own| {
+            let is_begun = matches!(own.record.phase, Phase::Pending | Phase::Starting);
+            is_begun && own.record.revision == revision && own.record.replica.service == *service
+        };
+        refusals.any(|(_, refusal)| refusal.revision == revision && is_start(refusal)) && self.map.values().any(tries)
+    }
 }

@@ -7,16 +7,16 @@
 //! that is for its health check to judge. UDP does not tell who listens, and containers are published at both addresses
 //! by their engine: these have both from the start. A container with its host's network is as a process.
 
+mod handlers;
+
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use dunlin_gossip::model::{AllocId, Endpoint, NodeHeader, Phase, Probe, Protocol, PublishedPort, Reach};
-use dunlin_gossip::time::{Duration, Instant, Wall};
+use dunlin_gossip::model::{Endpoint, NodeHeader, Protocol, PublishedPort, Reach};
+use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
-use crate::contract::{DriverCommand, Output, Outputs, ProbeOutcome, Trial};
-use crate::engine::Node;
 
 /// First pause between two looks; doubles.
 const FIRST: Duration = Duration::from_millis(50);
@@ -164,47 +164,6 @@ impl Own {
             }
         }
         self.record.endpoint = Some(Endpoint { instance, node, ports });
-    }
-}
-
-impl Node {
-    /// A driver has tried something: an allocation's health, or one of its ports.
-    pub(super) fn on_tried(&mut self, id: AllocId, token: u64, outcome: &ProbeOutcome, now: Instant, wall: Wall) {
-        self.on_port_tried(id, token, *outcome == ProbeOutcome::Passed, now);
-        self.on_probed(id, token, outcome, now, wall);
-    }
-
-    fn on_port_tried(&mut self, id: AllocId, token: u64, accepts: bool, now: Instant) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        let seen = own.listening.as_mut().and_then(|listening| listening.answer(token, accepts, now));
-        let (Some(seen), Some(endpoint)) = (seen, own.record.endpoint.as_mut()) else { return };
-        let instance = match seen {
-            Seen::Both => None,
-            Seen::Only(at) => Some(at),
-        };
-        if endpoint.instance != instance {
-            endpoint.instance = instance;
-            let is_named = own.record.ready;
-            self.touched(id, now, is_named);
-        }
-    }
-
-    /// Has a port of an allocation tried, if it is time to.
-    pub(super) fn ask_ports(&mut self, id: AllocId, now: Instant, out: &mut Outputs) {
-        let token = self.owned.map.get(&id).and_then(|own| own.listening.as_ref()?.overdue(now));
-        if let Some(token) = token {
-            self.on_port_tried(id, token, false, now);
-        }
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.killing || !matches!(own.record.phase, Phase::Running | Phase::Healthy | Phase::Unhealthy) {
-            return;
-        }
-        let token = self.owned.tokens;
-        let Some(Try { port, address }) = own.listening.as_mut().and_then(|it| it.ask(token, now)) else { return };
-        self.owned.tokens += 1;
-        let (probe, ports) = (Probe::Tcp { port: port.name.clone() }, [port].into());
-        let trial = Box::new(Trial { probe, ports, address, timeout: PATIENCE });
-        out.push(Output::Driver(DriverCommand::Probe { alloc: id, token, trial }));
     }
 }
 

@@ -7,18 +7,10 @@ use dunlin_gossip::model::{AllocId, Phase, Slot};
 use dunlin_gossip::time::Instant;
 
 use super::drive::RESEND;
-use super::{LAZY, Own, Owned};
+use super::{LAZY, Own, Owned, Stray};
 use crate::contract::{DriverCommand, Output, Outputs};
 use crate::engine::Node;
-
-/// Something that runs here without a claim, and was told to end.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Stray {
-    /// When it is told again.
-    pub(super) again: Instant,
-    /// It was told before, and has not ended: it may never.
-    stays: bool,
-}
+use crate::snapshot::snapshot;
 
 impl Owned {
     /// True if what runs at an old revision had better go on, since nothing new can start here. Where that lasts, it does
@@ -42,7 +34,7 @@ impl Node {
     /// Something that is not ours has ended: what waited for that may be updated.
     pub(super) fn stray_over(&mut self, id: AllocId) {
         if self.owned.strays.remove(&id).is_some() && self.owned.strays.is_empty() {
-            self.mark_turns_of(|_| true);
+            self.scheduler.mark_all_outdated(snapshot!(self), |_| true);
         }
     }
 
@@ -60,6 +52,6 @@ impl Node {
         let why = "something runs here without a claim and does not end; nothing starts beside it";
         waiting.into_iter().for_each(|id| self.stop(id, why, now, out));
         late.into_iter().for_each(|id| self.stop_stray(id, now, out));
-        self.mark_turns_of(|_| true);
+        self.scheduler.mark_all_outdated(snapshot!(self), |_| true);
     }
 }

@@ -3,11 +3,9 @@
 //! The wait catches a program that exits right after its start. A replica that was ready at its revision before skips
 //! it, so a failover or a restart after a crash costs no extra time. A job never waits: its exit code judges it.
 
-use dunlin_gossip::model::{AllocId, Phase};
 use dunlin_gossip::time::{Duration, Instant};
 
 use super::Own;
-use crate::engine::Node;
 
 /// A guess: a program that rejects its configuration exits sooner, and each slot of a rollout can afford this long.
 pub(super) const MIN_UPTIME: Duration = Duration::from_secs(1);
@@ -29,6 +27,13 @@ impl Uptime {
         self.reached_at.filter(|_| self.is_awaited)
     }
 
+    /// True once, when the awaited time has come.
+    pub(super) fn take_due(&mut self, now: Instant) -> bool {
+        let is_due = self.due().is_some_and(|at| at <= now);
+        self.is_awaited &= !is_due;
+        is_due
+    }
+
     /// Records the end of the current run.
     pub(super) fn end(&mut self, now: Instant) {
         *self = Self { was_short: self.reached_at.is_some_and(|at| now < at), ..Self::default() };
@@ -45,21 +50,6 @@ impl Own {
         self.well = true;
         if !self.uptime.is_awaited {
             self.ready(now);
-        }
-    }
-}
-
-impl Node {
-    /// Makes an allocation ready if it has waited for [`MIN_UPTIME`].
-    pub(super) fn check_uptime(&mut self, id: AllocId, now: Instant) {
-        let Some(own) = self.owned.map.get_mut(&id) else { return };
-        if own.uptime.due().is_none_or(|at| at > now) {
-            return;
-        }
-        own.uptime.is_awaited = false;
-        if own.record.phase == Phase::Running && !own.killing {
-            own.ready(now);
-            self.touched(id, now, true);
         }
     }
 }

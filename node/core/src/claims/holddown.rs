@@ -20,9 +20,8 @@ use dunlin_gossip::model::{Flaps, NodeHeader};
 use dunlin_gossip::time::{Duration, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::contract::NodeEvent;
-use crate::engine::Node;
 use crate::placement::Candidate;
+use crate::view::View;
 
 /// After the first time; twice that after the second, and so on.
 const FIRST: Duration = Duration::from_secs(60);
@@ -42,7 +41,8 @@ fn of_late(flaps: Flaps, wall: Wall) -> Flaps {
     if wall.distance(flaps.last) < hold + hold.max(CALM) { flaps } else { Flaps::default() }
 }
 
-fn once_more(flaps: Flaps, wall: Wall) -> Flaps {
+/// Counts one more flap.
+pub(crate) fn once_more(flaps: Flaps, wall: Wall) -> Flaps {
     Flaps { count: of_late(flaps, wall).count.saturating_add(1), last: wall }
 }
 
@@ -66,32 +66,15 @@ pub(crate) fn held(candidates: &[Candidate<'_>], wall: Wall) -> BTreeSet<NodeId>
     if held.len() * 2 > candidates.len() { BTreeSet::new() } else { held }
 }
 
-impl Node {
-    /// Others may have told this very node that they held it for dead.
-    pub(crate) fn watch_flaps(&mut self, wall: Wall) {
-        let told = self.gossip.flaps();
-        if core::mem::replace(&mut self.flaps, told) < told {
-            let before = self.config.header.flaps;
-            self.config.header.flaps = once_more(before, wall);
-            self.restate_header();
-            self.tell_flaps(self.me, before, wall);
-        }
-    }
+/// The flaps that a node has published.
+pub(crate) fn flaps_of(view: &View, node: NodeId) -> Flaps {
+    let header = view.nodes().get(&node).and_then(|known| known.header.as_deref());
+    header.map(|header| header.flaps).unwrap_or_default()
+}
 
-    /// What a node says of itself, as far as it is known here.
-    pub(crate) fn flaps_of(&self, node: NodeId) -> Flaps {
-        let header = self.view.nodes().get(&node).and_then(|known| known.header.as_deref());
-        header.map(|header| header.flaps).unwrap_or_default()
-    }
-
-    /// Tells people, if a node says something else than before and is held down.
-    pub(crate) fn tell_flaps(&mut self, node: NodeId, before: Flaps, wall: Wall) {
-        let flaps = self.flaps_of(node);
-        let hold = hold(flaps);
-        if flaps != before && wall.distance(flaps.last) < hold {
-            self.log.node(node, NodeEvent::Flapping { count: flaps.count, hold });
-        }
-    }
+/// The length of the hold that these flaps cause, if it has not expired.
+pub(crate) fn current_hold(flaps: Flaps, wall: Wall) -> Option<Duration> {
+    Some(hold(flaps)).filter(|hold| wall.distance(flaps.last) < *hold)
 }
 
 #[cfg(test)]

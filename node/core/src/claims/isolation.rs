@@ -11,11 +11,9 @@
 use alloc::collections::VecDeque;
 
 use dunlin_gossip::contract::{MemberReason, MemberState};
+use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::time::{Duration, Instant};
-
-use crate::contract::NodeEvent;
-use crate::engine::Node;
 
 /// Losing more than half of the roster within this time looks like being cut off oneself.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -41,15 +39,38 @@ pub(crate) struct Isolation {
 }
 
 impl Isolation {
+    /// Records a member's new state. Returns how long this node holds back, if that begins now.
+    pub(super) fn on_member(
+        &mut self,
+        gossip: &Gossip,
+        node: NodeId,
+        state: MemberState,
+        reason: MemberReason,
+        now: Instant,
+    ) -> Option<Duration> {
+        let is_new = match state {
+            MemberState::Down => self.down(node, gossip.roster_size(), now),
+            MemberState::Suspect if reason == MemberReason::Silence => {
+                self.unanswered(gossip.roster_size(), gossip.probe_period(), now)
+            }
+            MemberState::Alive => {
+                self.lost.retain(|(_, lost)| *lost != node);
+                false
+            }
+            MemberState::Suspect | MemberState::Left => false,
+        };
+        is_new.then_some(HOLD)
+    }
+
     /// A member went down; true if this looks like isolation from now on.
-    pub(crate) fn down(&mut self, node: NodeId, roster: usize, now: Instant) -> bool {
+    fn down(&mut self, node: NodeId, roster: usize, now: Instant) -> bool {
         self.lost.retain(|(at, lost)| now.since(*at) < WINDOW && *lost != node);
         self.lost.push_back((now, node));
         self.lost.len() * 2 > roster && self.hold(now)
     }
 
     /// A member did not answer our own probe; true if this looks like isolation from now on.
-    pub(crate) fn unanswered(&mut self, roster: usize, probe_period: Duration, now: Instant) -> bool {
+    fn unanswered(&mut self, roster: usize, probe_period: Duration, now: Instant) -> bool {
         let window = probe_period.saturating_mul(PROBES);
         self.failed.retain(|at| now.since(*at) < window);
         self.failed.push_back(now);
@@ -63,42 +84,11 @@ impl Isolation {
         is_new
     }
 
-    /// A member is back.
-    pub(crate) fn back(&mut self, node: NodeId) {
-        self.lost.retain(|(_, lost)| *lost != node);
-    }
-
     /// Nothing displaced is taken over before this moment, as far as is known at this one; `heard` is when anybody was.
     pub(crate) fn hold_until(&self, roster: usize, heard: Instant, now: Instant) -> Instant {
         let silence = now.since(heard);
         let is_deaf = roster >= LEAST && (SILENCE..HOLD).contains(&silence);
         if is_deaf { self.hold_until.max(now + LOOK) } else { self.hold_until }
-    }
-}
-
-impl Node {
-    /// A member is something else now.
-    pub(crate) fn watch_isolation(&mut self, node: NodeId, state: MemberState, reason: MemberReason, now: Instant) {
-        let roster = self.gossip.roster_size();
-        let is_new = match state {
-            MemberState::Down => self.isolation.down(node, roster, now),
-            MemberState::Suspect if reason == MemberReason::Silence => {
-                self.isolation.unanswered(roster, self.gossip.probe_period(), now)
-            }
-            MemberState::Alive => {
-                self.isolation.back(node);
-                false
-            }
-            MemberState::Suspect | MemberState::Left => false,
-        };
-        if is_new {
-            self.log.node(self.me, NodeEvent::Isolated { hold: HOLD });
-        }
-    }
-
-    /// Until when nothing displaced is taken over.
-    pub(crate) fn isolated_until(&self, now: Instant) -> Instant {
-        self.isolation.hold_until(self.gossip.roster_size(), self.gossip.last_heard(), now)
     }
 }
 

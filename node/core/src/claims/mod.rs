@@ -1,16 +1,30 @@
 //! Decides which replicas this node claims, when, and which it gives up.
 //!
-//! `mark` and `schedule` track the replicas that need a look, `plan` finds this node's rank for each, and `takeover` claims or
-//! releases them. [`rules`] has the arithmetic that all nodes share.
+//! `Scheduler` reads a snapshot and returns decisions; `engine/claims.rs` carries them out. It decides about this node's
+//! claims only. Every other node applies the same rules to its own.
+//!
+//! | module | question |
+//! |---|---|
+//! | `scheduler`, `schedule` | Which replicas need a look, and when? |
+//! | `judge`, `stand_in` | Does an own allocation stay? |
+//! | `round`, `plan`, `preempt` | Is it this node's turn to claim a replica that has no owner? |
+//! | `admission`, [`ports`] | Does the claim fit here, and with which ports and devices? |
+//! | `holddown`, `isolation` | Is a node too unreliable to take over work? |
+//! | `rebalance` | Which replicas does a new node take from fuller ones? |
+//! | [`rules`] | The arithmetic that all nodes share. |
 
-pub(crate) mod due;
+pub(crate) mod admission;
 pub(crate) mod holddown;
-pub(crate) mod isolation;
-pub(crate) mod mark;
-pub(crate) mod plan;
-pub(crate) mod preempt;
+mod isolation;
+pub(crate) mod judge;
+mod plan;
+pub mod ports;
+mod preempt;
 pub(crate) mod rebalance;
+pub(crate) mod round;
 pub mod rules;
-pub(crate) mod schedule;
-pub(crate) mod stand_in;
-pub(crate) mod takeover;
+mod schedule;
+mod scheduler;
+mod stand_in;
+
+pub(crate) use scheduler::Scheduler;

@@ -13,7 +13,6 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{AllocId, Allocation, DeviceHold, Epoch, Held, Phase, Prefer, PublishedPort, ReplicaKey};
 use dunlin_gossip::time::{Duration, Wall};
 
-pub use crate::allocation::choose_ports;
 use crate::placement::K;
 use crate::view::InForce;
 

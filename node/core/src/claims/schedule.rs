@@ -17,9 +17,7 @@ use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::time::{Duration, Instant};
 
 use crate::claims::rules;
-use crate::claims::stand_in::StandIns;
 use crate::placement::{K, Plan, Waiting};
-use crate::rollout::Turns;
 
 /// Changes of the flock that may improve our place on ladders are answered together, at most this often.
 const SWEEP_PAUSE: Duration = Duration::from_millis(250);
@@ -75,7 +73,7 @@ struct Wait {
 
 /// The work list.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Schedule {
+pub(super) struct Schedule {
     dirty: BTreeSet<ReplicaKey>,
     waiting: BTreeMap<ReplicaKey, Wait>,
     due: BTreeSet<(Instant, ReplicaKey)>,
@@ -88,25 +86,22 @@ pub(crate) struct Schedule {
     known_at: Instant,
     /// No plan before this moment.
     rests_until: Instant,
-    /// Of services whose revision changes: which slots may follow.
-    pub(crate) turns: Turns,
-    pub(crate) stand_ins: StandIns,
 }
 
 impl Schedule {
-    /// Something about this replica changed.
-    pub(crate) fn mark(&mut self, replica: ReplicaKey) {
+    /// Marks a replica about which something changed.
+    pub(super) fn mark(&mut self, replica: ReplicaKey) {
         self.dirty.insert(replica);
     }
 
-    /// Something about a service changed: about all its slots, up to this number, and the one that is a node.
-    pub(crate) fn mark_all(&mut self, service: &ServiceKey, most: u32, me: NodeId) {
+    /// Marks the slots of a service up to `most`, and this node's own slot.
+    pub(super) fn mark_all(&mut self, service: &ServiceKey, most: u32, me: NodeId) {
         let slots = (1..=most).map(Slot::Number).chain([Slot::Node(me)]);
         slots.for_each(|slot| self.mark(ReplicaKey { service: service.clone(), slot }));
     }
 
-    /// The next changed replicas, at most so many.
-    pub(crate) fn take_dirty(&mut self, most: usize) -> BTreeSet<ReplicaKey> {
+    /// Takes at most `most` marked replicas.
+    pub(super) fn take_dirty(&mut self, most: usize) -> BTreeSet<ReplicaKey> {
         // Nearly always that is all, which costs less at once than one by one.
         if self.dirty.len() <= most {
             return core::mem::take(&mut self.dirty);
@@ -114,37 +109,37 @@ impl Schedule {
         core::iter::from_fn(|| self.dirty.pop_first()).take(most).collect()
     }
 
-    pub(crate) fn has_dirty(&self) -> bool {
-        !self.dirty.is_empty() || self.turns.has_opened()
+    pub(super) fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
     }
 
-    /// The replica is wanted and nobody takes care of it.
-    pub(crate) fn unclaimed(&mut self, replica: &ReplicaKey, now: Instant) {
+    /// Begins the wait of a replica that has no owner. One that waits already becomes due.
+    pub(super) fn begin_wait(&mut self, replica: &ReplicaKey, now: Instant) {
         if !self.waiting.contains_key(replica) {
             let ladder = Ladder::new(now);
             let wait = Wait { places: ladder, ends: ladder, due: Some(now), is_expected: false, vain: None };
             self.waiting.insert(replica.clone(), wait);
             self.due.insert((now, replica.clone()));
         } else {
-            self.again(replica, Some(now));
+            self.reschedule(replica, Some(now));
         }
     }
 
-    /// Somebody takes care of the replica, or nobody wants it.
-    pub(crate) fn settled(&mut self, replica: &ReplicaKey) {
-        self.end_wait(replica);
+    /// Ends the wait of a replica that this node has claimed.
+    pub(super) fn finish_wait(&mut self, replica: &ReplicaKey) {
+        self.remove(replica);
     }
 
-    /// The same, by nothing that this node did. If a plan expected the replica here, its room is for others that wait:
-    /// they may fit nowhere else.
-    pub(crate) fn taken(&mut self, replica: &ReplicaKey, now: Instant) {
-        if self.end_wait(replica).is_some_and(|wait| wait.is_expected) {
-            self.sweep_claimed(now);
+    /// Ends the wait of a replica that another node has claimed, or that is not wanted. If a plan expected it here, its
+    /// room is free for other waiting replicas.
+    pub(super) fn cancel_wait(&mut self, replica: &ReplicaKey, now: Instant) {
+        if self.remove(replica).is_some_and(|wait| wait.is_expected) {
+            self.sweep_after_claims(now);
         }
     }
 
-    /// A replica waits no longer; how it did until now, if it did.
-    fn end_wait(&mut self, replica: &ReplicaKey) -> Option<Wait> {
+    /// Removes the wait of a replica and returns it.
+    fn remove(&mut self, replica: &ReplicaKey) -> Option<Wait> {
         let wait = self.waiting.remove(replica)?;
         if let Some(due) = wait.due {
             self.due.remove(&(due, replica.clone()));
@@ -153,8 +148,8 @@ impl Schedule {
         Some(wait)
     }
 
-    /// A plan is made that looks at so many nodes. What it left out need not wait.
-    pub(crate) fn planned(&mut self, nodes: usize, now: Instant) {
+    /// Pauses planning after a plan, in proportion to the number of nodes. Due replicas that the plan left out do not wait.
+    pub(super) fn pause_planning(&mut self, nodes: usize, now: Instant) {
         if self.due.first().is_some_and(|(at, _)| *at <= now) {
             return;
         }
@@ -162,8 +157,8 @@ impl Schedule {
         self.rests_until = now + pause.min(SWEEP_PAUSE);
     }
 
-    /// A plan was made for these. Others claim what it gave them, which is known here by then.
-    pub(crate) fn gave(&mut self, planned: &[Waiting<'_>], plan: &Plan, known_at: Instant) {
+    /// Records a plan. By `known_at`, the claims that it gave to other nodes have arrived here.
+    pub(super) fn record_plan(&mut self, planned: &[Waiting<'_>], plan: &Plan, known_at: Instant) {
         for waiting in plan.here.iter().filter_map(|index| planned.get(*index)) {
             // Also if a later plan gives it to others: those for which there was no room are not looked at by that.
             self.waiting.get_mut(waiting.replica).into_iter().for_each(|wait| wait.is_expected = true);
@@ -174,8 +169,8 @@ impl Schedule {
         }
     }
 
-    /// Replicas to decide on now, at most so many; each must be settled or given to [`Schedule::again`].
-    pub(crate) fn take_due(&mut self, now: Instant, most: usize) -> Vec<ReplicaKey> {
+    /// Takes at most `most` replicas to plan now. The caller must end or [`Schedule::reschedule`] the wait of each.
+    pub(super) fn take_due(&mut self, now: Instant, most: usize) -> Vec<ReplicaKey> {
         let mut out = Vec::new();
         if self.rests_until > now {
             return out;
@@ -191,14 +186,14 @@ impl Schedule {
         // What comes alone would take the room that others wait for.
         while !out.is_empty() && out.len() < most {
             let Some(replica) = self.beside.pop_first() else { break };
-            self.again(&replica, None);
+            self.reschedule(&replica, None);
             out.push(replica);
         }
         out
     }
 
-    /// Look at a waiting replica again then; none: not before something changes.
-    pub(crate) fn again(&mut self, replica: &ReplicaKey, at: Option<Instant>) {
+    /// Sets when a waiting replica is due. With none, it is due only after a change.
+    pub(super) fn reschedule(&mut self, replica: &ReplicaKey, at: Option<Instant>) {
         if let Some(wait) = self.waiting.get_mut(replica) {
             if let Some(old) = core::mem::replace(&mut wait.due, at) {
                 self.due.remove(&(old, replica.clone()));
@@ -209,14 +204,20 @@ impl Schedule {
         }
     }
 
-    /// From when on the steps of a replica's ladder count, if it waits.
-    pub(crate) fn since(&self, replica: &ReplicaKey) -> Option<Instant> {
+    /// When the steps of a waiting replica's ladder began to count.
+    pub(super) fn since(&self, replica: &ReplicaKey) -> Option<Instant> {
         self.waiting.get(replica).map(|wait| wait.places.from)
     }
 
-    /// The same after a plan, which found a place for it or none anywhere. A ladder begins anew a step late: a node
-    /// hears of its own free room before that of others, and would take all that waits.
-    pub(crate) fn placed(&mut self, replica: &ReplicaKey, is_bare: bool, step: Duration, now: Instant) -> Instant {
+    /// Records whether a plan found a place for a replica, and returns when its ladder began. A ladder restarts one `step`
+    /// late: a node hears of its own free room first, and would otherwise take everything that waits.
+    pub(super) fn record_placement(
+        &mut self,
+        replica: &ReplicaKey,
+        is_bare: bool,
+        step: Duration,
+        now: Instant,
+    ) -> Instant {
         let Some(wait) = self.waiting.get_mut(replica) else { return now };
         // Nothing has to end for what has a place.
         wait.ends.is_bare |= !is_bare;
@@ -227,10 +228,9 @@ impl Schedule {
         from
     }
 
-    /// In which row a waiting replica chooses, of those that matter the same; the lowest comes first. What has found no
-    /// place stands before all that comes later, which could else take each room that it waits for. The slots of a long
-    /// job find none either, one after the other: the later ones stand further back.
-    pub(crate) fn row(&self, replica: &ReplicaKey, is_job: bool) -> u32 {
+    /// The rank of a waiting replica among those of equal priority; the lowest chooses first. A replica that once found no
+    /// place comes before newer ones, which could otherwise take every room that it waits for. Slots of a job keep their order.
+    pub(super) fn row(&self, replica: &ReplicaKey, is_job: bool) -> u32 {
         let has_waited = self.waiting.get(replica).is_some_and(|wait| wait.places.has_been_bare());
         match replica.slot {
             _ if !has_waited => u32::MAX,
@@ -239,43 +239,49 @@ impl Schedule {
         }
     }
 
-    /// The same of those that could end something for it, after a plan that found some, or none.
-    pub(crate) fn ends_for(&mut self, replica: &ReplicaKey, is_bare: bool, round: Duration, now: Instant) -> Instant {
+    /// Records whether any node could preempt for a replica, and returns when the ladder of those nodes began.
+    pub(super) fn record_preemptors(
+        &mut self,
+        replica: &ReplicaKey,
+        is_bare: bool,
+        round: Duration,
+        now: Instant,
+    ) -> Instant {
         let wait = self.waiting.get_mut(replica);
         wait.map_or(now, |wait| wait.ends.seen(is_bare, Duration::ZERO, round, now))
     }
 
-    /// It was looked what could make way for a waiting replica, in vain or not.
-    pub(crate) fn sought_way(&mut self, replica: &ReplicaKey, is_vain: bool, now: Instant) {
+    /// Records the result of a search for replicas to preempt.
+    pub(super) fn record_search(&mut self, replica: &ReplicaKey, is_vain: bool, now: Instant) {
         self.waiting.get_mut(replica).into_iter().for_each(|wait| wait.vain = is_vain.then_some(now));
     }
 
-    /// When that was last, if it was in vain. In this order each has its turn where a plan does not look at all.
-    pub(crate) fn vain_since(&self, replica: &ReplicaKey) -> Option<Instant> {
+    /// When the last search for replicas to preempt took place, if it failed.
+    pub(super) fn last_failed_search(&self, replica: &ReplicaKey) -> Option<Instant> {
         self.waiting.get(replica).and_then(|wait| wait.vain)
     }
 
     /// How many replicas wait for an owner, as far as this node knows.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Something about the flock changed: look at everything that waits, soon.
-    pub(crate) fn sweep(&mut self, at: Instant) {
+    /// Makes all waiting replicas due soon.
+    pub(super) fn sweep(&mut self, at: Instant) {
         if !self.waiting.is_empty() {
             let at = at.max(self.swept + SWEEP_PAUSE);
             self.sweep_at = Some(self.sweep_at.map_or(at, |planned| planned.min(at)));
         }
     }
 
-    /// The same where a claim is what changed: not before it is known what became of the last plan. A node knows its own claims
-    /// first, and by these alone it would be the best one for what others are just claiming.
-    pub(crate) fn sweep_claimed(&mut self, now: Instant) {
+    /// Sweeps once the claims from the last plan have arrived. A node learns of its own claims first, and by those alone it
+    /// would look best for replicas that others are just claiming.
+    pub(super) fn sweep_after_claims(&mut self, now: Instant) {
         self.sweep(now.max(self.known_at));
     }
 
     /// Does a sweep that is due.
-    pub(crate) fn run_sweep(&mut self, now: Instant) {
+    pub(super) fn run_sweep(&mut self, now: Instant) {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
         }
@@ -290,11 +296,11 @@ impl Schedule {
     }
 
     /// When a waiting replica is due.
-    pub(crate) fn next_due(&self) -> Option<Instant> {
+    pub(super) fn next_due(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| self.rests_until.max(*at))
     }
 
-    pub(crate) fn next_sweep(&self) -> Option<Instant> {
+    pub(super) fn next_sweep(&self) -> Option<Instant> {
         self.sweep_at
     }
 }
@@ -324,23 +330,23 @@ mod tests {
     #[test]
     fn a_wait_starts_once() {
         let mut schedule = Schedule::default();
-        schedule.unclaimed(&replica(1), Instant::from_millis(5));
-        schedule.unclaimed(&replica(1), Instant::from_millis(9));
+        schedule.begin_wait(&replica(1), Instant::from_millis(5));
+        schedule.begin_wait(&replica(1), Instant::from_millis(9));
         assert_eq!(schedule.since(&replica(1)), Some(Instant::from_millis(5)));
         assert_eq!(schedule.take_due(Instant::from_millis(9), 9), [replica(1)]);
         assert_eq!(schedule.next_due(), None);
         schedule.sweep(Instant::from_millis(300));
         schedule.run_sweep(Instant::from_millis(300));
         assert_eq!(schedule.take_due(Instant::from_millis(300), 9), [replica(1)]);
-        schedule.settled(&replica(1));
+        schedule.finish_wait(&replica(1));
         assert_eq!(schedule.since(&replica(1)), None);
     }
 
     #[test]
     fn a_ladder_begins_anew_where_there_was_no_place_and_then_stays_for_a_round() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        schedule.unclaimed(&replica(1), at(1_000));
-        let mut placed = |is_bare, now| schedule.placed(&replica(1), is_bare, rules::MIN_STEP, at(now));
+        schedule.begin_wait(&replica(1), at(1_000));
+        let mut placed = |is_bare, now| schedule.record_placement(&replica(1), is_bare, rules::MIN_STEP, at(now));
         assert_eq!(placed(false, 1_000), at(1_000));
         assert_eq!(placed(false, 60_000), at(1_000), "somebody could take it all the while");
         placed(true, 60_000);
@@ -357,25 +363,25 @@ mod tests {
     #[test]
     fn who_could_end_something_has_a_ladder_that_begins_anew_by_itself() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        schedule.unclaimed(&replica(1), at(1_000));
-        let mut ends = |is_bare, now| schedule.ends_for(&replica(1), is_bare, Duration::from_secs(5), at(now));
+        schedule.begin_wait(&replica(1), at(1_000));
+        let mut ends = |is_bare, now| schedule.record_preemptors(&replica(1), is_bare, Duration::from_secs(5), at(now));
         assert_eq!(ends(false, 1_000), at(1_000));
         ends(true, 2_000);
         assert_eq!(ends(false, 60_000), at(60_000));
         ends(true, 64_999);
         assert_eq!(ends(false, 64_999), at(60_000));
         assert_eq!(schedule.since(&replica(1)), Some(at(1_000)));
-        schedule.placed(&replica(1), false, rules::MIN_STEP, at(70_000));
-        let from = schedule.ends_for(&replica(1), false, Duration::from_secs(5), at(80_000));
+        schedule.record_placement(&replica(1), false, rules::MIN_STEP, at(70_000));
+        let from = schedule.record_preemptors(&replica(1), false, Duration::from_secs(5), at(80_000));
         assert_eq!(from, at(80_000), "while it has a place nothing ends for it");
     }
 
     #[test]
     fn what_has_found_no_place_chooses_before_what_comes_later() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        (1..=3).for_each(|n| schedule.unclaimed(&replica(n), at(1_000)));
+        (1..=3).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         for (n, is_bare) in [(1, false), (2, true), (3, true), (3, false)] {
-            schedule.placed(&replica(n), is_bare, rules::MIN_STEP, at(1_000));
+            schedule.record_placement(&replica(n), is_bare, rules::MIN_STEP, at(1_000));
         }
         let rows = |is_job| [1, 2, 3].map(|n| schedule.row(&replica(n), is_job));
         assert_eq!(rows(false), [u32::MAX, 0, 0], "also once it has one");
@@ -388,39 +394,39 @@ mod tests {
         // Of two replicas the first has its place here.
         let look = |schedule: &mut Schedule, is_bare, now| {
             for n in 1..=2 {
-                let from = schedule.placed(&replica(n), is_bare, rules::MIN_STEP, at(now));
-                schedule.again(&replica(n), (n == 1 && !is_bare).then_some(from));
+                let from = schedule.record_placement(&replica(n), is_bare, rules::MIN_STEP, at(now));
+                schedule.reschedule(&replica(n), (n == 1 && !is_bare).then_some(from));
             }
         };
-        (1..=2).for_each(|n| schedule.unclaimed(&replica(n), at(1_000)));
+        (1..=2).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         look(&mut schedule, true, 1_000);
-        schedule.unclaimed(&replica(3), at(2_000));
+        schedule.begin_wait(&replica(3), at(2_000));
         let all = [replica(3), replica(1), replica(2)];
         assert_eq!(schedule.take_due(at(2_000), 9), all, "room may have come, and nobody has looked yet");
-        schedule.settled(&replica(3));
+        schedule.finish_wait(&replica(3));
         look(&mut schedule, true, 2_000);
         look(&mut schedule, false, 5_000);
         assert_eq!(schedule.take_due(at(5_100), 9), [], "for itself it waits");
-        schedule.unclaimed(&replica(3), at(5_100));
+        schedule.begin_wait(&replica(3), at(5_100));
         assert_eq!(schedule.take_due(at(5_100), 9), all);
-        schedule.settled(&replica(3));
+        schedule.finish_wait(&replica(3));
         look(&mut schedule, false, 5_100);
         assert_eq!(schedule.next_due(), Some(at(5_300)));
         assert_eq!(schedule.take_due(at(5_300), 9), [replica(1), replica(2)], "then both, as they were planned");
         look(&mut schedule, false, 5_300);
-        schedule.unclaimed(&replica(4), at(5_300));
-        schedule.again(&replica(1), Some(at(5_600)));
+        schedule.begin_wait(&replica(4), at(5_300));
+        schedule.reschedule(&replica(1), Some(at(5_600)));
         assert_eq!(schedule.take_due(at(5_300), 9), [replica(4)]);
     }
 
     #[test]
     fn sweeps_starve_nobody() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        (1..=3).for_each(|n| schedule.unclaimed(&replica(n), at(1_000)));
+        (1..=3).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         for (n, now) in (1..=3).zip((1_000..).step_by(300)) {
             schedule.run_sweep(at(now));
             assert_eq!(schedule.take_due(at(now), 1), [replica(n)]);
-            schedule.again(&replica(n), None);
+            schedule.reschedule(&replica(n), None);
             schedule.sweep(at(now));
         }
     }
@@ -428,23 +434,23 @@ mod tests {
     #[test]
     fn claims_make_nobody_look_again_before_those_of_others_are_known() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        schedule.unclaimed(&replica(1), at(1_000));
+        schedule.begin_wait(&replica(1), at(1_000));
         let plan = |places: &[Option<usize>], nowhere: &[usize]| Plan {
             places: places.into(),
             nowhere: nowhere.into(),
             ..Plan::default()
         };
-        schedule.gave(&[], &plan(&[Some(0), None], &[1]), at(1_300));
-        schedule.sweep_claimed(at(1_000));
+        schedule.record_plan(&[], &plan(&[Some(0), None], &[1]), at(1_300));
+        schedule.sweep_after_claims(at(1_000));
         assert_eq!(schedule.next_sweep(), Some(at(1_000)), "nothing went to others");
         schedule.run_sweep(at(1_000));
-        schedule.gave(&[], &plan(&[Some(0), None, Some(1)], &[1]), at(1_700));
-        schedule.sweep_claimed(at(1_400));
+        schedule.record_plan(&[], &plan(&[Some(0), None, Some(1)], &[1]), at(1_700));
+        schedule.sweep_after_claims(at(1_400));
         assert_eq!(schedule.next_sweep(), Some(at(1_700)));
         schedule.sweep(at(1_500));
         assert_eq!(schedule.next_sweep(), Some(at(1_500)), "all else is answered as soon as ever");
         schedule.run_sweep(at(1_500));
-        schedule.sweep_claimed(at(2_000));
+        schedule.sweep_after_claims(at(2_000));
         assert_eq!(schedule.next_sweep(), Some(at(2_000)), "and so are claims that come later");
     }
 
@@ -453,34 +459,34 @@ mod tests {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
         let (replicas, spec) = ([1, 2, 3].map(replica), ServiceSpec::bare(Workload::program("server")));
         let waiting = replicas.each_ref().map(|replica| Waiting { replica, spec: &spec, refused_by: &[] });
-        replicas.iter().for_each(|replica| schedule.unclaimed(replica, at(1_000)));
+        replicas.iter().for_each(|replica| schedule.begin_wait(replica, at(1_000)));
         let plan = |places: &[Option<usize>], here: &[usize]| Plan {
             places: places.into(),
             here: here.into(),
             ..Plan::default()
         };
-        schedule.gave(&waiting, &plan(&[Some(8), Some(9), None], &[0]), at(1_300));
-        schedule.gave(&waiting, &plan(&[Some(9)], &[]), at(1_600));
-        schedule.taken(&replicas[1], at(1_400));
+        schedule.record_plan(&waiting, &plan(&[Some(8), Some(9), None], &[0]), at(1_300));
+        schedule.record_plan(&waiting, &plan(&[Some(9)], &[]), at(1_600));
+        schedule.cancel_wait(&replicas[1], at(1_400));
         assert_eq!(schedule.next_sweep(), None);
-        schedule.taken(&replicas[0], at(1_400));
+        schedule.cancel_wait(&replicas[0], at(1_400));
         assert_eq!(schedule.next_sweep(), Some(at(1_600)));
     }
 
     #[test]
     fn what_comes_soon_after_a_plan_is_planned_together() {
         let (mut schedule, at) = (Schedule::default(), Instant::from_millis);
-        (1..=2).for_each(|n| schedule.unclaimed(&replica(n), at(1_000)));
+        (1..=2).for_each(|n| schedule.begin_wait(&replica(n), at(1_000)));
         assert_eq!(schedule.take_due(at(1_000), 1), [replica(1)]);
-        schedule.planned(1_000, at(1_000));
+        schedule.pause_planning(1_000, at(1_000));
         assert_eq!(schedule.take_due(at(1_000), 9), [replica(2)], "what a plan left out does not wait");
-        schedule.planned(1_000, at(1_000));
-        (3..=4).for_each(|n| schedule.unclaimed(&replica(n), at(1_000 + u64::from(n))));
+        schedule.pause_planning(1_000, at(1_000));
+        (3..=4).for_each(|n| schedule.begin_wait(&replica(n), at(1_000 + u64::from(n))));
         assert_eq!(schedule.next_due(), Some(at(1_100)));
         assert_eq!(schedule.take_due(at(1_099), 9), []);
         assert_eq!(schedule.take_due(at(1_100), 9), [replica(3), replica(4)]);
-        schedule.planned(1_000_000, at(1_100));
-        schedule.unclaimed(&replica(5), at(1_101));
+        schedule.pause_planning(1_000_000, at(1_100));
+        schedule.begin_wait(&replica(5), at(1_101));
         assert_eq!(schedule.next_due(), Some(at(1_350)));
     }
 }

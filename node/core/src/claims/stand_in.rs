@@ -6,9 +6,9 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use dunlin_gossip::model::{Allocation, Mode, Phase, ReplicaKey, Slot};
+use dunlin_gossip::model::{Allocation, Mode, Phase, ReplicaKey, ServiceSpec, Slot};
 
-use crate::engine::Node;
+use crate::snapshot::Snapshot;
 use crate::view::{View, is_lone};
 
 /// The own replicas that stand in for others.
@@ -27,21 +27,6 @@ impl StandIns {
     /// Notes a stand-in.
     pub(crate) fn insert(&mut self, replica: ReplicaKey) {
         self.0.insert(replica);
-    }
-}
-
-impl Node {
-    /// True if an own allocation that is no longer wanted has to go on serving.
-    pub(crate) fn must_stand_in(&self, record: &Allocation) -> bool {
-        let Some(force) = self.view.services().get(&record.replica.service) else { return false };
-        let spec = &force.service.spec;
-        let may_stay = || self.cannot_stay(&record.replica, spec).is_none();
-        record.ready
-            && record.revision == force.revision
-            && !is_lone(&record.replica.service.stack, spec)
-            && !self.view.is_drained(self.me)
-            && is_needed(&self.view, record, force.service.mode)
-            && may_stay()
     }
 }
 
@@ -69,4 +54,19 @@ fn is_failing(alloc: &Allocation) -> bool {
         Phase::Pending | Phase::Starting | Phase::Running | Phase::Healthy => alloc.restarts > 0,
         Phase::Stopping | Phase::Exited => false,
     }
+}
+
+/// True if an own allocation that is no longer wanted has to go on serving. `may_stay` checks the constraints.
+pub(super) fn must_stand_in(
+    cluster: Snapshot<'_>,
+    record: &Allocation,
+    may_stay: impl Fn(&ServiceSpec) -> bool,
+) -> bool {
+    let Some(force) = cluster.view.services().get(&record.replica.service) else { return false };
+    record.ready
+        && record.revision == force.revision
+        && !is_lone(&record.replica.service.stack, &force.service.spec)
+        && !cluster.view.is_drained(cluster.me)
+        && is_needed(cluster.view, record, force.service.mode)
+        && may_stay(&force.service.spec)
 }

@@ -1,7 +1,9 @@
 //! Everything that can happen to a node.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::sync::atomic::{AtomicU64, Ordering};
 
 use dunlin_gossip::contract::GossipInput;
 use dunlin_gossip::engine::Timing;
@@ -11,7 +13,6 @@ use dunlin_gossip::wire::WireVersion;
 use ipnet::Ipv4Net;
 
 use super::{DriverEvent, Request, RequestId};
-use crate::poison::AtHand;
 
 /// What a node is told once, at its start.
 #[derive(Clone, Debug)]
@@ -64,4 +65,28 @@ pub struct RouteReport {
     pub routes: Vec<Ipv4Net>,
     /// The range that the operator wants for the pools. It counts only while the cluster has none.
     pub wished_pool: Option<Ipv4Net>,
+}
+
+/// Nothing.
+const NONE: u64 = 0;
+
+/// Which record is acted on: its hash. Shared by a node and its shell.
+#[derive(Clone, Debug, Default)]
+pub struct AtHand(Arc<AtomicU64>);
+
+impl AtHand {
+    /// The record that was at hand last, if any was.
+    #[must_use]
+    pub fn last(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|hash| *hash != NONE)
+    }
+
+    pub(crate) fn take(&self, hash: u64) {
+        self.0.store(hash, Ordering::Relaxed);
+    }
+
+    /// What was at hand was done.
+    pub(crate) fn done(&self) {
+        self.take(NONE);
+    }
 }

@@ -20,7 +20,7 @@ pub use event::{
     AllocationEvent, ClaimEvent, DesiredEvent, Event, EventReason, MemberEvent, NetworkEvent, NodeEvent, RefusalEvent,
     TrustEvent,
 };
-pub use input::{Input, NodeConfig, RouteReport};
+pub use input::{AtHand, Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{
     AgentProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind, RequestProblem,

@@ -10,25 +10,22 @@ pub mod cron;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{
-    AllocId, Allocation, Asker, Finish, Job, Mode, Phase, Prefer, ReplicaKey, Service, ServiceKey, ServiceName, Slot,
-    StackName,
+    AllocId, Asker, Finish, Job, Mode, Phase, ReplicaKey, Service, ServiceKey, ServiceName, Slot, StackName,
 };
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::allocation::state::Cue;
 use crate::allocation::{Own, Verdict, earliest};
-use crate::claims::takeover::Judgement;
 use crate::contract::{AllocationEvent, DesiredEvent, Exit, Outputs};
 use crate::engine::Node;
-use crate::requests::Batch;
-use crate::view::InForce;
+use crate::snapshot::Batch;
 
 /// Ends that one batch tells of, or takes away.
 const SLICE: usize = 128;
@@ -73,48 +70,10 @@ impl Jobs {
 }
 
 impl Node {
-    /// What only jobs ask of an own allocation; none if the ordinary rules decide.
-    pub(crate) fn judge_job(&self, record: &Allocation, force: &InForce) -> Option<Judgement> {
-        force.service.mode.job()?;
-        if let Slot::Run(due, _) = record.replica.slot {
-            return self.judge_run(record, force, due);
-        }
-        if record.revision != force.revision || !self.view.is_of_this_run(record) {
-            return Some(Judgement::Stop("its job has begun anew".to_string()));
-        }
-        if matches!(record.phase, Phase::Exited | Phase::Failed) {
-            return Some(Judgement::Keep);
-        }
-        let finish = self.view.finish(&record.replica)?;
-        Some(Judgement::Stop(format!("{:?} has finished it", finish.node)))
-    }
-
-    /// The same for a slot of a run. What an earlier deploy began goes on as it is.
-    fn judge_run(&self, record: &Allocation, force: &InForce, due: u64) -> Option<Judgement> {
-        let service = &record.replica.service;
-        if matches!(record.phase, Phase::Exited | Phase::Failed) {
-            let is_past = self.view.is_past(service, due) && !self.view.is_open_run(service, due);
-            return Some(if is_past { Judgement::Stop("later runs have ended".to_string()) } else { Judgement::Keep });
-        }
-        if let Some(finish) = self.view.finish(&record.replica) {
-            return Some(Judgement::Stop(format!("{:?} has finished it", finish.node)));
-        }
-        if self.view.is_replaced(service, due) {
-            return Some(Judgement::Stop("a later run has come due".to_string()));
-        }
-        let goes_on = record.revision != force.revision && !self.view.is_drained(self.me);
-        goes_on.then_some(Judgement::Keep)
-    }
-
-    /// What is wanted of a slot, if it is a job's and not to be run now: nothing.
-    pub(crate) fn open_force(&self, replica: &ReplicaKey, force: InForce) -> Option<InForce> {
-        self.view.opens(replica, &force).then_some(force)
-    }
-
     /// A slot is finished, or its end is no longer held.
     pub(crate) fn on_finish(&mut self, replica: &ReplicaKey, now: Instant) {
         self.jobs.sweep(now);
-        self.schedule.mark(replica.clone());
+        self.scheduler.mark(replica.clone());
         let service = &replica.service;
         self.crons.look(service);
         self.release_followers(Some(service));
@@ -133,7 +92,7 @@ impl Node {
         };
         self.log.replica(finish.node, replica, event);
         if matches!(replica.slot, Slot::Run(..)) {
-            self.schedule.sweep(now);
+            self.scheduler.sweep(now);
             return;
         }
         let tally = self.view.tally(service);
@@ -144,7 +103,7 @@ impl Node {
             self.log.service(service, DesiredEvent::JobFailed);
         }
         // What waits may have no turn any more.
-        self.schedule.sweep(now);
+        self.scheduler.sweep(now);
     }
 
     /// The next slots of jobs, for those that have ended.
@@ -156,11 +115,11 @@ impl Node {
             let Some(force) = self.view.services().get(&service) else { continue };
             let Some(job) = force.service.mode.job() else { continue };
             let runs = self.view.open_runs(&service).map(|slot| ReplicaKey { service: service.clone(), slot });
-            runs.for_each(|replica| self.schedule.mark(replica));
+            runs.for_each(|replica| self.scheduler.mark(replica));
             let last = self.view.last_open(&service, force);
             let opened = (last.saturating_sub(job.parallelism) + 1..=last).map(Slot::Number);
             let opened = opened.map(|slot| ReplicaKey { service: service.clone(), slot });
-            opened.for_each(|replica| self.schedule.mark(replica));
+            opened.for_each(|replica| self.scheduler.mark(replica));
         }
     }
 
@@ -292,7 +251,7 @@ impl Node {
         let mut services = services.clone();
         for (name, service) in &mut services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-            let revision = self.revision_of_bytes(&key, &codec::encode(service));
+            let revision = self.rollout_editor().revision_of_bytes(&key, &codec::encode(service));
             let cron = service.mode.cron().copied();
             let Some(job) = service.mode.job_mut() else { continue };
             let asked = self.view.asked(&key).filter(|(asked, _)| *asked == revision);
@@ -305,7 +264,7 @@ impl Node {
             };
             let held = asked.filter(|(_, held)| keeps_time(&held.mode)).and_then(|(_, held)| held.mode.job());
             let held = held.filter(is_same);
-            let stamp = if cron.is_some() { stamp } else { self.after_claims(&key, stamp) };
+            let stamp = if cron.is_some() { stamp } else { self.snapshot().stamp_after_claims(&key, stamp) };
             job.since = held.map_or(stamp, |held| held.since);
             // What failed of slots that were not wanted for a while is tried again as well.
             let is_done_with = |held: &&Job| cron.is_some() || held.completions >= job.completions;
@@ -313,19 +272,6 @@ impl Node {
             job.again = held.filter(is_done_with).filter(|_| !has_failed).map_or(stamp, |held| held.again);
         }
         services
-    }
-
-    /// A stamp after all claims on a job, however far ahead the clocks were by which these were made.
-    pub(crate) fn after_claims(&self, key: &ServiceKey, stamp: Hlc) -> Hlc {
-        stamp.max(Hlc(self.view.last_claim(key).0.saturating_add(1)))
-    }
-}
-
-/// Which of two claims stays: of two that work at the same the one that began first has less left to do.
-pub(crate) fn preferred(service: &Service) -> Prefer {
-    match service.spec.prefer {
-        Prefer::Ready if service.mode.job().is_some() => Prefer::Old,
-        stated => stated,
     }
 }
 

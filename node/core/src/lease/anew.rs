@@ -18,8 +18,8 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{AgentProblem, NodeProblem, Reply};
 use crate::engine::Node;
-use crate::requests::{Batch, listed};
-use crate::text::node_name;
+use crate::snapshot::Batch;
+use crate::text::{listed, node_name};
 
 impl Node {
     /// How many of these nodes belong to the cluster, so that they may vote again one day.

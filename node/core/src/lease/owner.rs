@@ -62,7 +62,7 @@ impl Node {
         let own = self.owned.map.get(&id)?;
         let runs = |other: &AllocId| *other != id && self.owned.map.get(other).is_some_and(Own::may_run);
         let until = self.majority.leases.get(&own.record.replica)?.until()?;
-        let is_alone = !self.own_of(&own.record.replica).iter().any(runs);
+        let is_alone = !self.snapshot().own_of(&own.record.replica).iter().any(runs);
         (until >= now + START_LEAST && is_alone).then_some(until)
     }
 
@@ -74,7 +74,7 @@ impl Node {
 
     /// Nothing of an own allocation is left: if it was the replica's last, its lease is given back.
     pub(crate) fn lease_over(&mut self, replica: &ReplicaKey) {
-        if !self.own_of(replica).is_empty() {
+        if !self.snapshot().own_of(replica).is_empty() {
             return;
         }
         if let Some(lease) = self.majority.leases.remove(replica) {
@@ -112,16 +112,16 @@ impl Node {
         let until = lease.until().unwrap_or(now);
         if !was_held {
             self.log.replica(self.me, &replica, ClaimEvent::LeaseGranted);
-            self.schedule.again(&replica, Some(now));
+            self.scheduler.retry(&replica, now);
         }
-        for id in self.own_of(&replica) {
+        for id in self.snapshot().own_of(&replica) {
             let Some(own) = self.owned.map.get(&id).filter(|own| own.is_leased() && own.may_run()) else { continue };
             if !planted(Bug::KeeperUntold) && own.attempt > 0 {
                 out.push(Output::Driver(DriverCommand::Extend { alloc: id, until }));
             }
         }
         if !was_held {
-            self.own_of(&replica).into_iter().for_each(|id| self.try_start(id, now, out));
+            self.snapshot().own_of(&replica).into_iter().for_each(|id| self.try_start(id, now, out));
         }
     }
 
@@ -153,7 +153,7 @@ impl Node {
     /// Another node has the lease on which this one counted, and may run the replica already: what runs here is killed, whatever it
     /// was told before.
     fn lose_lease(&mut self, replica: &ReplicaKey, owner: NodeId, now: Instant, out: &mut Outputs) {
-        for id in self.own_of(replica) {
+        for id in self.snapshot().own_of(replica) {
             let Some(own) = self.owned.map.get_mut(&id).filter(|own| own.is_leased()) else { continue };
             own.overtaken = true;
             if own.record.phase == Phase::Stopping {
@@ -170,7 +170,7 @@ impl Node {
             return;
         }
         let Some((replica, _)) = self.leased(key) else { return };
-        for id in self.own_of(&replica) {
+        for id in self.snapshot().own_of(&replica) {
             self.stop(id, &format!("its node is drained, and {from:?} asks for it"), now, out);
         }
     }
@@ -185,7 +185,7 @@ impl Node {
         let ahead = self.epochs_ahead(wall);
         for replica in due {
             self.obey_lease(&replica, now, out);
-            let has_claim = !self.own_of(&replica).is_empty();
+            let has_claim = !self.snapshot().own_of(&replica).is_empty();
             let Some(lease) = self.majority.leases.get(&replica) else { continue };
             if !has_claim && lease.wanted < now {
                 self.lease_over(&replica);
@@ -211,7 +211,7 @@ impl Node {
         if end > now {
             return;
         }
-        for id in self.own_of(replica) {
+        for id in self.snapshot().own_of(replica) {
             let Some(own) = self.owned.map.get(&id).filter(|own| own.is_leased()) else { continue };
             if own.lingers {
                 self.send_stop(id, now, out);

@@ -26,7 +26,7 @@ use ipnet::Ipv4Net;
 
 use crate::allocation::earliest;
 use crate::contract::{NetworkEvent, RouteReport};
-use crate::requests::Batch;
+use crate::snapshot::Batch;
 use crate::view::View;
 
 use moves::Moves;

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Namespace;
-use crate::requests::Batch;
+use crate::snapshot::Batch;
 use crate::view::network::values;
 use crate::view::{View, service_key};
 

@@ -9,7 +9,7 @@ use dunlin_gossip::model::{Service, ServiceName, ServiceNetworks, StackName};
 
 use super::Namespace;
 use crate::placement::Candidate;
-use crate::requests::listed;
+use crate::text::listed;
 
 /// True if all of these nodes take part, so that every name leads to its replicas whether or not they publish ports.
 pub(crate) fn is_everywhere(nodes: &[Candidate<'_>]) -> bool {

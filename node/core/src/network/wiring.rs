@@ -17,7 +17,7 @@ use super::{Container, Context, Effect, Namespace, Network, Placement, map, regi
 use crate::allocation::Own;
 use crate::contract::{Adopted, DriverCommand, NetworkProblem, Output, Outputs, Reply};
 use crate::engine::Node;
-use crate::requests::Batch;
+use crate::snapshot::Batch;
 use crate::view::network::subnet_claims;
 
 /// A new subnet is used after this time at the latest.

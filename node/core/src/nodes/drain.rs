@@ -11,26 +11,23 @@
 //! Never: a drained replica that stops for a successor that is not ready, unless it is not ready itself.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Epoch, Phase, Prefer, ReplicaKey, ServiceKey, Slot, UpdatePolicy};
+use dunlin_gossip::model::{AllocId, Allocation, Epoch, NodeOrders, ReplicaKey, ServiceKey, Slot, UpdatePolicy};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
-use crate::claims::takeover::Judgement;
-use crate::engine::Node;
-use crate::text::node_name;
-use crate::view::{InForce, View};
+use crate::view::View;
 
 /// How far this node's own drain has come, and what it has seen of all.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Draining {
     /// Its deadline has passed.
-    pub(crate) over: bool,
+    over: bool,
+    /// False until the view has this node's own allocations.
+    is_tracking: bool,
     /// When it will have.
     look_at: Option<Instant>,
     /// Of services whose updates wait between two slots, while drained nodes have some of them or one has just gone.
@@ -63,7 +60,7 @@ impl Draining {
     }
 
     /// The services of which another replica may set out from now on.
-    fn take_rested(&mut self, now: Instant) -> Vec<ServiceKey> {
+    pub(crate) fn take_rested(&mut self, now: Instant) -> Vec<ServiceKey> {
         let rested = self.moves.iter_mut().filter(|(_, moves)| moves.rests_until.is_some_and(|at| at <= now));
         let rested = rested.map(|(service, moves)| {
             moves.rests_until = None;
@@ -71,109 +68,70 @@ impl Draining {
         });
         rested.collect()
     }
-}
 
-impl Node {
-    /// Whether the deadline of our own drain has passed (what is still here stops then), and whose turn has come elsewhere.
-    pub(crate) fn watch_drain(&mut self, now: Instant, wall: Wall) {
-        self.draining.take_rested(now).iter().for_each(|service| self.mark_leaving(service, now));
-        let until = self.view.orders_of(self.me).drain.and_then(|drain| drain.until());
-        let until = until.filter(|_| !planted(Bug::DeadlineForgotten));
+    /// True once the deadline of this node's drain has passed.
+    pub(crate) const fn is_overdue(&self) -> bool {
+        self.over
+    }
+
+    /// Begins to track moves. Before the drivers have reported, this node does not know what it has taken itself.
+    pub(crate) const fn start_tracking(&mut self) {
+        self.is_tracking = true;
+    }
+
+    /// Compares the deadline in this node's orders with the wall clock. True if [`Self::is_overdue`] has changed.
+    pub(crate) fn follow_deadline(&mut self, orders: &NodeOrders, now: Instant, wall: Wall) -> bool {
+        let until = orders.drain.and_then(|drain| drain.until()).filter(|_| !planted(Bug::DeadlineForgotten));
         let over = until.is_some_and(|at| at <= wall);
-        let rest = until.filter(|_| !over).map(|at| Duration::from_millis(at.0.saturating_sub(wall.0)));
-        self.draining.look_at = rest.map(|rest| now + rest);
-        if over != self.draining.over {
-            self.draining.over = over;
-            self.mark_all_own();
-            if over {
-                self.hurry(now);
-            }
-        }
+        self.look_at = until.filter(|_| !over).map(|at| now + Duration::from_millis(at.0.saturating_sub(wall.0)));
+        core::mem::replace(&mut self.over, over) != over
     }
 
-    /// Of a service that drained nodes run something changed: the next of its replicas may have its turn.
-    pub(crate) fn mark_leaving(&mut self, service: &ServiceKey, now: Instant) {
-        if self.view.drained().is_empty() && self.draining.moves.is_empty() {
-            return;
+    /// Returns the slots of a changed service whose turn has come to leave a drained node.
+    pub(crate) fn next_to_move(&mut self, view: &View, service: &ServiceKey, now: Instant) -> Vec<Slot> {
+        if view.drained().is_empty() && self.moves.is_empty() {
+            return Vec::new();
         }
-        self.watch_moves(service, now);
-        if self.draining.rests(service) {
-            return;
-        }
-        for slot in turn_to_move(&self.view, service) {
-            let replica = ReplicaKey { service: service.clone(), slot };
-            // What waits already is looked at when its time has come: not all that moves with each step of one.
-            if self.schedule.since(&replica).is_none() {
-                self.schedule.mark(replica);
-            }
-        }
+        self.watch_moves(view, service, now);
+        if self.rests(service) { Vec::new() } else { turn_to_move(view, service) }
     }
 
-    /// True if a replica that only drained nodes claim may set out now.
-    pub(crate) fn may_set_out(&mut self, replica: &ReplicaKey, now: Instant) -> bool {
-        if !self.draining.moves.contains_key(&replica.service) {
-            self.watch_moves(&replica.service, now);
+    /// True if a replica that only drained nodes claim may be claimed elsewhere now.
+    pub(crate) fn may_move(&mut self, view: &View, replica: &ReplicaKey, now: Instant) -> bool {
+        if !self.moves.contains_key(&replica.service) {
+            self.watch_moves(view, &replica.service, now);
         }
-        !self.draining.rests(&replica.service) && may_move(&self.view, replica)
+        !self.rests(&replica.service) && has_turn(view, replica)
     }
 
     /// Takes note of who has gone from drained nodes, where that makes others wait.
-    fn watch_moves(&mut self, service: &ServiceKey, now: Instant) {
-        let (policy, known) = (self.view.update_policy(service), self.draining.moves.get(service));
+    fn watch_moves(&mut self, view: &View, service: &ServiceKey, now: Instant) {
+        let (policy, known) = (view.update_policy(service), self.moves.get(service));
         // Who may go all at once waits for nobody.
         let delay = if policy.parallelism == 0 { Duration::ZERO } else { policy.delay };
-        // Before the drivers told what runs here, what this node has taken itself is not known.
-        if (delay.is_zero() && known.is_none()) || !self.start.is_adopted() {
+        if (delay.is_zero() && known.is_none()) || !self.is_tracking {
             return;
         }
-        let left = leaving(&self.view, service);
+        let left = leaving(view, service);
         // While a node is drained this is asked with each change of a service, which mostly has nothing there.
         if known.is_none() && left.is_empty() {
             return;
         }
         let is_there = |(slot, epoch): (&Slot, &Epoch)| {
             let replica = ReplicaKey { service: service.clone(), slot: *slot };
-            self.view.of_replica(&replica).any(|claim| claim.2.epoch == *epoch && is_standing(&self.view, &claim))
+            view.of_replica(&replica).any(|claim| claim.2.epoch == *epoch && is_standing(view, &claim))
         };
         let (has_gone, rests_until) = match known {
             Some(known) => (!known.left.iter().all(is_there), known.rests_until),
             // Who begins in the middle is at most more careful than the others.
-            None => (has_begun(&self.view, service), None),
+            None => (has_begun(view, service), None),
         };
         let rests_until = if has_gone { Some(now + delay) } else { rests_until };
         if left.is_empty() && rests_until.is_none() {
-            self.draining.moves.remove(service);
+            self.moves.remove(service);
         } else {
-            self.draining.moves.insert(service.clone(), Moves { left, rests_until });
+            self.moves.insert(service.clone(), Moves { left, rests_until });
         }
-    }
-
-    /// What to do with an own allocation on this node while it is drained.
-    pub(crate) fn leave_judgement(&self, record: &Allocation, force: &InForce) -> Judgement {
-        let replica = &record.replica;
-        let is_begun = !matches!(record.phase, Phase::Pending);
-        if force.service.mode.job().is_some() && is_begun && !self.draining.over {
-            return Judgement::Keep;
-        }
-        if matches!(replica.slot, Slot::Node(_)) {
-            return Judgement::Stop("its node is drained".to_string());
-        }
-        if self.draining.over {
-            return Judgement::Stop("its node is drained, and the deadline has passed".to_string());
-        }
-        if !record.phase.is_live() || planted(Bug::DrainedAtOnce) {
-            return Judgement::Stop("its node is drained".to_string());
-        }
-        for (node, alloc) in successors(&self.view, replica) {
-            // An older one is no successor of what is wanted.
-            let is_same = alloc.revision == force.revision || record.revision != force.revision;
-            // Who is to be the only one goes as soon as there is another; who is not ready serves nobody.
-            let goes_first = matches!(force.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
-            if is_same && (alloc.ready || goes_first) {
-                return Judgement::Stop(format!("its node is drained, and {} has it", node_name(&self.view, node)));
-            }
-        }
-        Judgement::Keep
     }
 }
 
@@ -211,7 +169,7 @@ fn has_begun(view: &View, service: &ServiceKey) -> bool {
 }
 
 /// True if a replica that only drained nodes claim is among those that may be on the move now.
-fn may_move(view: &View, replica: &ReplicaKey) -> bool {
+fn has_turn(view: &View, replica: &ReplicaKey) -> bool {
     match at_a_time(&view.update_policy(&replica.service)) {
         // Nobody has to be counted.
         usize::MAX => successors(view, replica).next().is_none(),

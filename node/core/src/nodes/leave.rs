@@ -15,8 +15,8 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{AgentProblem, NodeProblem, Output, Outputs, Reply, RequestId, TrustEvent};
 use crate::engine::Node;
-use crate::requests::Keep;
-use crate::requests::ack::{Acks, WriteWait};
+use crate::requests::ack::{Acks, Keep, WriteWait};
+use crate::requests::volumes;
 use crate::view::Known;
 
 /// How long a leaving node waits for its workloads to end once all were told to.
@@ -54,7 +54,7 @@ impl Node {
             return Err(NodeProblem::AlreadyLeaving.into());
         }
         self.leaving = Some(Leaving { why: Why::Asked(id), deadline: now + self.longest_linger() + LEAVE });
-        self.mark_all_own();
+        self.scheduler.mark_all_own(&self.owned);
         Ok(())
     }
 
@@ -90,7 +90,7 @@ impl Node {
             crate::contract::Ack::Nodes(n) => n.max(1),
             ack => self.wanted_copies(ack).min(most),
         };
-        let lost = self.lost_with(node).into_iter().chain(self.majority_lost_with(node));
+        let lost = volumes::warn_of_loss(&self.view, node).into_iter().chain(self.majority_lost_with(node));
         let warnings = self.absent(keep.ack, Some(node)).into_iter().chain(lost).collect();
         let write = WriteWait { hlc, seq, wanted, warnings, revisions: BTreeMap::new() };
         self.acks.write(id, Acks::deadline(now, keep.timeout), write);
@@ -112,7 +112,7 @@ impl Node {
     /// A node's admission.
     #[must_use]
     pub fn admission_of(&self, node: NodeId) -> Option<RosterEntry> {
-        self.gossip.state().value(&RecordId::roster(node))?.read_as()
+        self.snapshot().admission_of(node)
     }
 
     /// The roster does not admit a node any more.
@@ -133,7 +133,7 @@ impl Node {
         let text = event.to_string();
         self.log.node(self.me, event);
         self.leaving = Some(Leaving { why: Why::Removed(text), deadline: now + self.longest_linger() + LEAVE });
-        self.mark_all_own();
+        self.scheduler.mark_all_own(&self.owned);
     }
 
     /// The roster lets go of another node. Membership says so once more, when nothing may be known of it any more.

@@ -3,4 +3,5 @@
 pub(crate) mod drain;
 pub(crate) mod leave;
 pub(crate) mod orders;
+pub(crate) mod roster;
 pub(crate) mod tokens;

@@ -20,7 +20,8 @@ use dunlin_gossip::wire::{Class, Grasp, Kind, RecordId, codec};
 
 use crate::contract::{DesiredEvent, NodeProblem, OrderEdit, Outputs, Reply};
 use crate::engine::Node;
-use crate::requests::Batch;
+use crate::snapshot::{Batch, Snapshot};
+use crate::storage::homes;
 use crate::view::merged_orders;
 
 /// Labels and taints that operators can give one node, each.
@@ -33,7 +34,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 impl Node {
     /// The batch that changes a node's orders, and what its author should know.
     pub(crate) fn ordering(&self, node: NodeId, edit: &OrderEdit, wall: Wall) -> Result<(Batch, Vec<String>), Reply> {
-        self.belonging(node)?;
+        self.snapshot().belonging(node)?;
         // The view does not show yet what is on its way to disk, and this order supersedes that as well.
         let register = RecordId::node_orders(node);
         let held = self.gossip.state().upcoming(&register);
@@ -67,12 +68,6 @@ impl Node {
         Ok((Vec::from([(register, value)]), warnings))
     }
 
-    /// The admission of a node that belongs.
-    pub(crate) fn belonging(&self, node: NodeId) -> Result<RosterEntry, Reply> {
-        let admission = self.admission_of(node).filter(|_| !self.gossip.roster().is_removed(node));
-        admission.ok_or_else(|| NodeProblem::NotAMember { node }.into())
-    }
-
     /// A drain of the last node that takes work is no mistake, but nothing will move.
     fn nowhere_else(&self, node: NodeId) -> Option<String> {
         let takes = |other: &NodeId| {
@@ -93,10 +88,10 @@ impl Node {
         if node == self.me {
             let global = self.view.services().iter().filter(|(_, force)| force.service.mode.is_global());
             let own = global.map(|(service, _)| ReplicaKey { service: service.clone(), slot: Slot::Node(self.me) });
-            own.for_each(|replica| self.schedule.mark(replica));
-            self.mark_all_own();
+            own.for_each(|replica| self.scheduler.mark(replica));
+            self.scheduler.mark_all_own(&self.owned);
         }
-        self.schedule.sweep(now);
+        self.scheduler.sweep(now);
         self.majority.look(now);
         self.look_at_orders(now);
     }
@@ -118,7 +113,7 @@ impl Node {
         let is_gone = |node: NodeId| self.gossip.roster().is_removed(node) || self.admission_of(node).is_none();
         let orders = self.gossip.state().of_kind(Class::ManyWriters, Kind::NODE_ORDERS).map(|(id, _)| id);
         let orders = orders.filter(|id| id.ordered_node().is_some_and(is_gone)).map(|id| (id.clone(), None));
-        let over: Batch = orders.chain(self.old_homes()).take(MAX_BATCH).collect();
+        let over: Batch = orders.chain(homes::release_orphans(self.snapshot())).take(MAX_BATCH).collect();
         if !over.is_empty() {
             // What was refused, or too much for one batch, has its turn at the next look.
             let _refused = self.gossip.tell(now, wall, over, &mut self.gouts);
@@ -177,4 +172,12 @@ fn taint(orders: &mut NodeOrders, set: &[Taint], remove: &[(String, Option<Taint
         return Err(NodeProblem::TooManyTaints { count: orders.taints.len(), limit: MAX_EACH });
     }
     Ok(())
+}
+
+impl Snapshot<'_> {
+    /// The admission of a node that belongs.
+    pub(crate) fn belonging(self, node: NodeId) -> Result<RosterEntry, Reply> {
+        let admission = self.admission_of(node).filter(|_| !self.gossip.roster().is_removed(node));
+        admission.ok_or_else(|| NodeProblem::NotAMember { node }.into())
+    }
 }

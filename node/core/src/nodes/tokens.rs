@@ -17,8 +17,8 @@ use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
 use crate::contract::{Reply, TokenProblem, TrustEvent};
 use crate::engine::Node;
-use crate::requests::{Batch, listed};
-use crate::text::token_text;
+use crate::snapshot::Batch;
+use crate::text::{listed, token_text};
 
 /// For so long an expired token is kept.
 const KEPT: Duration = Duration::from_secs(24 * 3_600);

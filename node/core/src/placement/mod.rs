@@ -21,13 +21,13 @@ pub mod preempt;
 pub mod rank;
 mod room;
 mod terms;
+mod waiting;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::{Ordering, Reverse};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{ReplicaKey, ServiceSpec};
 
 pub(crate) use aside::aside;
 pub use company::{Avoided, MAX_SPREAD};
@@ -43,21 +43,7 @@ use rank::replica_hash;
 pub use room::Room;
 pub use terms::{Terms, contradiction, unreadable};
 pub(crate) use terms::{attribute, values};
-
-/// How many nodes compete by score. With 8, a real GPU trace allocates 95.2 % against 95.4 % for the best central policy,
-/// and 94.9 % with 300 decisions in flight on one stale view, where looking at all nodes collapses to 70 %.
-pub const K: usize = 8;
-
-/// A replica that nobody runs.
-#[derive(Clone, Copy, Debug)]
-pub struct Waiting<'a> {
-    /// Which.
-    pub replica: &'a ReplicaKey,
-    /// What it is.
-    pub spec: &'a ServiceSpec,
-    /// Nodes that refuse it now, in order.
-    pub refused_by: &'a [NodeId],
-}
+pub use waiting::{K, Waiting};
 
 /// In which order waiting replicas choose: priority, those that must be near to others behind these, and likewise all but the
 /// first of those that must keep away from others; most constrained first, big before small, then a stable hash.

@@ -14,7 +14,7 @@ use core::cmp::Reverse;
 
 use dunlin_gossip::model::{
     Affinity, AllocId, Allocation, Constraint, ConstraintOp, DriverKind, Epoch, NodeHeader, NodeOrders, Phase,
-    PortSpec, Protocol, PublishedPort, RevisionId, ServiceKey, Slot, Strategy,
+    PortSpec, Protocol, PublishedPort, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot, Strategy,
 };
 use dunlin_gossip::time::{Instant, Wall};
 

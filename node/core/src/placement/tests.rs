@@ -6,7 +6,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use dunlin_gossip::model::{
     Affinity, Constraint, ConstraintOp, DriverKind, NodeHeader, NodeName, Platform, PortRange, PortSpec, Protocol,
-    Resources, ServiceKey, ServiceName, Slot, StackName, Workload,
+    ReplicaKey, Resources, ServiceKey, ServiceName, ServiceSpec, Slot, StackName, Workload,
 };
 
 struct Host {

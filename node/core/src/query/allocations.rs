@@ -11,10 +11,11 @@ use dunlin_gossip::wire::RecordId;
 use super::behind::{follows, held_back};
 use super::miss::{self, all_reasons};
 use super::waves::{about_to_be, stays};
-use super::{AllocationRow, ask, ports, unclaimed};
+use super::{AllocationRow, ports, unclaimed};
 use crate::allocation::learn::learns;
 use crate::contract::WaitReason;
 use crate::engine::Node;
+use crate::forecast;
 use crate::text::{node_name, replica_text};
 use crate::view::InForce;
 
@@ -52,7 +53,7 @@ fn allocation_rows<'a>(
             view.finished(key).filter(|end| !view.of_replica(&end.replica).any(|(at, _, a)| is_end_of(end, at, a)));
         rows.extend(ends.map(|end| (end.replica.clone(), finished_row(node, end))));
     }
-    ask::keep_old(view, &mut open, |_| true);
+    forecast::keep_old(view, &mut open, |_| true);
     let waiting = open.iter().zip(all_reasons(node, &open));
     rows.extend(waiting.map(|((replica, force), why)| (replica.clone(), waiting_row(node, replica, force, why))));
     rows.sort_by(|a, b| (&a.0, a.1.epoch).cmp(&(&b.0, b.1.epoch)));

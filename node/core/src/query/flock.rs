@@ -17,8 +17,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ModelObject;
-use super::volumes::home_name;
 use crate::engine::Node;
+use crate::forecast::misses::home_name;
 use crate::text::published_name;
 
 /// Nodes and services.

@@ -9,17 +9,18 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, RevisionId, ServiceKey, ServiceSpec, Slot};
+use dunlin_gossip::model::{AllocId, Allocation, Phase, Prefer, ReplicaKey, RevisionId, ServiceKey, Slot};
 
-use super::volumes::whereabouts;
-use super::{ask, rollouts, unclaimed};
+use super::{rollouts, unclaimed};
 use crate::contract::WaitReason;
 use crate::engine::Node;
+use crate::forecast;
+use crate::forecast::misses::{Tally, whereabouts};
 use crate::nodes::drain;
 use crate::placement::preempt::MAX_AT_ONCE;
-use crate::placement::{Candidate, Ground, Misfit, Room, Scene, Waiting};
+use crate::placement::{Candidate, Ground, Misfit, Scene, Waiting};
 use crate::rollout::dependency;
-use crate::text::{bytes, cpus, node_name};
+use crate::text::node_name;
 use crate::view::{InForce, View};
 
 /// Why a service is not as it should be.
@@ -43,7 +44,7 @@ pub(super) fn waits(node: &Node) -> BTreeMap<ServiceKey, Wait> {
             beside.insert(first, force.clone());
         }
     }
-    ask::keep_old(node.view(), &mut open, |_| true);
+    forecast::keep_old(node.view(), &mut open, |_| true);
     let unclaimed = open.keys().zip(all_reasons(node, &open));
     let unclaimed = unclaimed.map(|(first, why)| (first.service.clone(), Wait { is_unclaimed: true, why: lines(why) }));
     let beside = beside.iter().zip(all_reasons(node, &beside)).map(|((first, force), why)| {
@@ -94,7 +95,7 @@ fn held_up(node: &Node, alloc: &Allocation, force: &InForce, has_turn: bool) -> 
     if !has_turn {
         return Some("goes after others of its service".to_string());
     }
-    let rests = node.draining.rests(&alloc.replica.service);
+    let rests = node.scheduler.draining().rests(&alloc.replica.service);
     rests.then(|| "goes once its service has rested, as between two steps of an update".to_string())
 }
 
@@ -115,11 +116,11 @@ pub(super) fn all_reasons(node: &Node, open: &BTreeMap<ReplicaKey, InForce>) -> 
     }
     let view = node.view();
     // Those that are over, too: they say why it waited so long.
-    let refused = ask::refusals(view, open);
+    let refused = forecast::refusals(view, open);
     let (candidates, mix) = (view.candidates(), view.mix());
     let mut ground = Ground::new(Scene { nodes: &candidates, mix: &mix });
     let (mut told, mut all) = (Told::default(), Vec::with_capacity(open.len()));
-    for (waiting, force) in ask::waiting(open, &refused).iter().zip(open.values()) {
+    for (waiting, force) in forecast::waiting(open, &refused).iter().zip(open.values()) {
         let needs_majority = waiting.spec.prefer == Prefer::Majority;
         let silence = || if needs_majority { node.lacks_majority() } else { None };
         let other = dependency::waits_for(view, waiting.replica).or_else(silence);
@@ -176,7 +177,7 @@ fn against<'a>(
             // Nobody else has ever tried it.
             let own = view.refusals(waiting.replica).filter(|(_, refusal)| refusal.revision == revision);
             let own = own.map(|(node, refusal)| (node, refusal.to_string())).collect();
-            (ask::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
+            (forecast::index_of(nodes, node).map_or(0..0, |index| index..index + 1), own)
         }
         Slot::Number(_) | Slot::Run(..) => (0..nodes.len(), view.refused_lately(waiting.replica, revision)),
     };
@@ -189,69 +190,6 @@ fn against<'a>(
         tally.add(misfit, words, candidate.room);
     }
     tally.lines()
-}
-
-/// Reasons, counted.
-#[derive(Debug)]
-pub(super) struct Tally<'a> {
-    spec: &'a ServiceSpec,
-    /// By reason, and its own words: how many nodes, and the most that is left on any of them.
-    counts: BTreeMap<(Misfit, String), (usize, Room)>,
-}
-
-impl<'a> Tally<'a> {
-    /// Nothing counted yet of what a specification asks.
-    pub(super) const fn new(spec: &'a ServiceSpec) -> Self {
-        Self { spec, counts: BTreeMap::new() }
-    }
-
-    /// Counts a node: why not there, in which words if not the usual ones, and what is left there.
-    pub(super) fn add(&mut self, misfit: Misfit, words: Option<String>, left: Room) {
-        let (count, most) = self.counts.entry((misfit, words.unwrap_or_default())).or_default();
-        *count += 1;
-        *most = most.max_each(&left);
-    }
-
-    /// True if some node will never take it as things are.
-    pub(super) fn has_lasting(&self) -> bool {
-        self.counts.keys().any(|(misfit, _)| misfit.is_lasting())
-    }
-
-    /// The reasons, each with its number of nodes. What the fewest nodes lack is the nearest miss: it comes first.
-    pub(super) fn lines(self) -> Vec<String> {
-        let mut counts: Vec<_> =
-            self.counts.into_iter().map(|((misfit, words), (n, most))| (n, misfit, words, most)).collect();
-        counts.sort_by(|a, b| (a.1.is_lasting(), a.0, &a.1, &a.2).cmp(&(b.1.is_lasting(), b.0, &b.1, &b.2)));
-        let nodes = |n: usize| if n == 1 { "1 node".to_string() } else { format!("{n} nodes") };
-        let line = |(n, misfit, words, most): (usize, Misfit, String, Room)| {
-            let why = if words.is_empty() { miss(&misfit, self.spec, &most) } else { words };
-            format!("{}: {why}", nodes(n))
-        };
-        counts.into_iter().map(line).collect()
-    }
-}
-
-/// A reason with what is asked for and the most that is left.
-pub(super) fn miss(misfit: &Misfit, spec: &ServiceSpec, most: &Room) -> String {
-    let need = Room::needed(spec);
-    let amounts = match misfit {
-        Misfit::NoRoom => [
-            short("cpu", cpus, need.base.cpu_milli, most.base.cpu_milli),
-            short("memory", bytes, need.base.memory_bytes, most.base.memory_bytes),
-        ],
-        Misfit::NoFurther => [
-            short("processes", |n| n.to_string(), need.further.pids, most.further.pids),
-            short("disk", bytes, need.further.disk_bytes, most.further.disk_bytes),
-        ],
-        _ => return misfit.to_string(),
-    };
-    let lacking: Vec<String> = amounts.into_iter().flatten().collect();
-    // Of several nodes each may lack another.
-    if lacking.is_empty() { misfit.to_string() } else { format!("not enough {}", lacking.join(", ")) }
-}
-
-fn short(what: &str, text: fn(u64) -> String, need: u64, most: u64) -> Option<String> {
-    (need > most).then(|| format!("{what}: asks {}, {} left", text(need), text(most)))
 }
 
 #[cfg(test)]

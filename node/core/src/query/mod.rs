@@ -7,7 +7,7 @@
 mod allocations;
 pub mod ask;
 mod behind;
-mod conflicts;
+mod conflict_list;
 mod directories;
 mod flock;
 mod logs;
@@ -34,8 +34,9 @@ use dunlin_gossip::model::{
 };
 use dunlin_gossip::time::{Instant, Wall};
 
+pub use crate::conflicts::{ConflictRow, FieldRow, VersionRow};
 pub use allocations::{allocations, allocations_of};
-pub use conflicts::{ConflictRow, FieldRow, VersionRow, conflict_named, conflicts};
+pub use conflict_list::{conflict_named, conflicts};
 pub use directories::is_directory_needed;
 pub use flock::{Flock, FlockNode, FlockService, flock};
 pub use logs::{PastAllocationRow, logs_of, node_of_allocation, past_allocations};
@@ -221,7 +222,7 @@ pub fn status(node: &Node, now: Instant, wall: Wall) -> StatusRow {
         links: gossip.links().count(),
         synced: gossip.is_synced(),
         adopted: node.start.is_adopted(),
-        waiting: node.schedule.waiting(),
+        waiting: node.scheduler.waiting(),
         clock: gossip.state().clock().0,
         wall_ms: wall.0,
         failed: node.failed,

@@ -1,21 +1,14 @@
 //! What people are told about published ports: where they listen, where they stay closed, and who else wants them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    Allocation, DriverKind, PortSpec, Protocol, PublishedPort, Reach, Service, ServiceKey, ServiceName, ServiceSpec,
-    StackName,
-};
+use dunlin_gossip::model::{Allocation, PublishedPort, Reach};
 
-use super::ask::Move;
-use crate::requests::contradictions::exclude;
-use crate::requests::listed;
-use crate::text::node_name;
+use crate::forecast::ports::default_port;
 use crate::view::View;
 
 /// `address:port/protocol` of each port of an allocation that has started.
@@ -42,140 +35,4 @@ pub(super) fn closed_addresses(view: &View, node: NodeId, alloc: &Allocation) ->
         return Vec::new();
     }
     closed.iter().map(ToString::to_string).collect()
-}
-
-/// The first fixed port of a container whose addresses the file leaves to the node.
-fn default_port(spec: &ServiceSpec) -> Option<&PortSpec> {
-    let is_default = |(index, port): &(usize, &PortSpec)| {
-        port.published.is_some() && !spec.is_local_port(*index) && spec.host_ips.of(&port.name).is_empty()
-    };
-    let port = spec.ports.iter().enumerate().find(is_default);
-    port.map(|(_, port)| port).filter(|_| !spec.workload.is_on_host_network())
-}
-
-/// The warnings about the ports of a deploy that would make these changes.
-pub(super) fn warnings(
-    view: &View,
-    stack: &StackName,
-    services: &BTreeMap<ServiceName, Service>,
-    changes: &[Move],
-) -> Vec<String> {
-    let running = || services.iter().filter(|(_, service)| service.mode.count() != Some(0));
-    let keyed = || running().map(|(name, s)| (ServiceKey { stack: stack.clone(), service: name.clone() }, &s.spec));
-    let rivals = ports_of_other_stacks(view, stack);
-    let public = public_addresses(view);
-    let shared = keyed().filter_map(|(key, spec)| shared_port(view, (&key, spec), &rivals, changes));
-    let opened = keyed().filter_map(|(key, spec)| opened_port(view, (&key, spec), &public));
-    shared.chain(opened).collect()
-}
-
-/// The hint that ports stay closed on public addresses, for the first service that it applies to.
-pub(super) fn closed_warning(
-    view: &View,
-    stack: &StackName,
-    services: &BTreeMap<ServiceName, Service>,
-    changes: &[Move],
-) -> Option<String> {
-    let public = Some(public_addresses(view)).filter(|public| !public.is_empty())?;
-    services.iter().filter(|(_, service)| service.mode.count() != Some(0)).find_map(|(name, service)| {
-        let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-        let (port, nodes) = (default_port(&service.spec)?, planned_nodes(view, &key, changes));
-        closed_port(port, &nodes.into_iter().filter_map(|node| Some((node.clone(), *public.get(&node)?))).collect())
-    })
-}
-
-/// The services that publish each fixed port.
-type Publishers<'a> = BTreeMap<(u16, Protocol), Vec<(&'a ServiceKey, &'a ServiceSpec)>>;
-
-fn ports_of_other_stacks<'a>(view: &'a View, stack: &StackName) -> Publishers<'a> {
-    let mut publishers = Publishers::new();
-    let is_running = |key: &ServiceKey| view.of_service(key).any(|(.., alloc)| alloc.phase.is_live());
-    for (key, force) in view.services().iter().filter(|(key, _)| key.stack != *stack) {
-        let spec = &force.service.spec;
-        for port in spec.ports.iter().filter_map(|port| Some((port.published?, port.protocol))) {
-            if is_running(key) {
-                publishers.entry(port).or_default().push((key, spec));
-            }
-        }
-    }
-    publishers
-}
-
-/// Warns of the first port of a service that another stack has too, unless constraints keep the two apart.
-fn shared_port(
-    view: &View,
-    (key, spec): (&ServiceKey, &ServiceSpec),
-    rivals: &Publishers<'_>,
-    changes: &[Move],
-) -> Option<String> {
-    let (number, protocol, rival) = spec.ports.iter().find_map(|port| {
-        let mut others = rivals.get(&(port.published?, port.protocol))?.iter();
-        let (rival, _) = others.find(|(_, other)| !exclude(&spec.constraints, &other.constraints))?;
-        Some((port.published?, port.protocol.as_str(), *rival))
-    })?;
-    let own = planned_nodes(view, key, changes);
-    let outcome = match own.is_empty() {
-        true => "it needs another node".to_string(),
-        false => format!("it runs on {}", listed(own.into_iter().collect())),
-    };
-    let theirs = listed(live_nodes(view, rival).into_iter().collect());
-    Some(format!("{key}: {rival} has port {number}/{protocol} on {theirs}, so {outcome}"))
-}
-
-fn live_nodes(view: &View, key: &ServiceKey) -> BTreeSet<String> {
-    let live = view.of_service(key).filter(|(.., alloc)| alloc.phase.is_live());
-    live.map(|(node, ..)| node_name(view, node)).collect()
-}
-
-/// The names of the nodes on which a service runs after these changes.
-fn planned_nodes(view: &View, key: &ServiceKey, changes: &[Move]) -> BTreeSet<String> {
-    // Changes are in the order of their replicas' names.
-    let prefix = format!("{key}.");
-    let from_first = changes.iter().skip(changes.partition_point(|change| change.replica < prefix));
-    let own: Vec<&Move> = from_first.take_while(|change| change.replica.starts_with(&prefix)).collect();
-    let mut nodes = live_nodes(view, key);
-    for change in own.iter().filter(|change| change.action != "stay") {
-        nodes.remove(&change.from);
-    }
-    nodes.extend(own.iter().map(|change| change.to.clone()).filter(|node| !node.is_empty()));
-    nodes
-}
-
-/// The names of the nodes that keep public addresses closed, each with these addresses.
-type Public<'a> = BTreeMap<String, &'a [IpAddr]>;
-
-fn public_addresses(view: &View) -> Public<'_> {
-    let standing = view.nodes().iter().filter(|(node, _)| view.stands(**node));
-    let headers = standing.filter_map(|(_, known)| known.header.as_deref());
-    let engines = headers.filter(|header| header.drivers.contains(&DriverKind::Docker));
-    let closed = engines.map(|header| (header.name.to_string(), header.host_addresses.closed.as_slice()));
-    closed.filter(|(_, closed)| !closed.is_empty()).collect()
-}
-
-/// `node (address)` of each node that has a matching address; none if no node has.
-fn name_addresses(public: &Public<'_>, matches: impl Fn(&IpAddr) -> bool) -> Option<String> {
-    let named =
-        public.iter().filter_map(|(node, ips)| Some(format!("{node} ({})", ips.iter().find(|ip| matches(ip))?)));
-    Some(named.collect::<Vec<String>>()).filter(|named| !named.is_empty()).map(listed)
-}
-
-fn closed_port(example: &PortSpec, public: &Public<'_>) -> Option<String> {
-    let nodes = name_addresses(public, |_| true)?;
-    let wildcard = if public.values().copied().flatten().any(IpAddr::is_ipv4) { "0.0.0.0" } else { "[::]" };
-    let suffix = if example.protocol == Protocol::Udp { "/udp" } else { "" };
-    let port = format!("{wildcard}:{}:{}{suffix}", example.published?, example.target?);
-    Some(format!(
-        "ports stay closed on the public address of {nodes}; to open them write \"{port}\", or see --publish-on"
-    ))
-}
-
-/// Warns once, at the deploy that opens a port on addresses that its nodes would keep closed.
-fn opened_port(view: &View, (key, spec): (&ServiceKey, &ServiceSpec), public: &Public<'_>) -> Option<String> {
-    let before = view.services().get(key).map(|force| &force.service.spec.host_ips);
-    spec.host_ips.by_port.iter().find_map(|(name, ips)| {
-        let is_new = |ip: &&IpAddr| ip.is_unspecified() && before.is_none_or(|before| !before.of(name).contains(ip));
-        let wildcard = ips.iter().find(is_new)?;
-        let nodes = name_addresses(public, |ip| ip.is_ipv4() == wildcard.is_ipv4())?;
-        Some(format!("{key}: host_ip {wildcard} opens a port on the public address of {nodes}"))
-    })
 }

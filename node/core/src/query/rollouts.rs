@@ -130,7 +130,7 @@ fn row(node: &Node, key: &ServiceKey, force: &InForce) -> RolloutRow {
     let end = done(node, key, force, wanted.len()).filter(|_| is_job);
     let is_done = if is_job { end == Some("complete") } else { updated == wanted.len() };
     let is_back = asked != force.revision;
-    let halted = rollout::halted_by(node, key);
+    let halted = rollout::halted_by(node.view(), key);
     let is_paused = register.is_some_and(|rollout| rollout.paused);
     let canary = order.filter(|order| order.from.is_some() && !order.promoted && !order.undo && !is_back);
     let canary = canary.and_then(|order| order.policy.canary).filter(|canary| canaries_wait(canary, updated, &wanted));

@@ -6,38 +6,17 @@ use alloc::vec::Vec;
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RosterEntry, TokenId};
-use dunlin_gossip::wire::{Class, Kind};
 use serde::Serialize;
 
 use crate::engine::Node;
-use crate::text::{published_name, token_text};
+use crate::nodes::roster;
+pub use crate::nodes::roster::Rostered;
+use crate::text::token_text;
 
-/// A node that was once admitted.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rostered {
-    /// Its id.
-    pub node: NodeId,
-    /// Its name: what it says of itself, or else under which it was admitted.
-    pub name: String,
-    /// True if it was removed since.
-    pub removed: bool,
-    /// Its admission.
-    pub entry: RosterEntry,
-}
-
-/// Everybody who was ever admitted and whose admission this version can read, in the order of their ids.
+/// Every node that was ever admitted and whose admission this version can read, in the order of their ids.
 #[must_use]
 pub fn rostered(node: &Node) -> Vec<Rostered> {
-    let records = node.gossip().state().of_kind(Class::GrowOnly, Kind::ROSTER);
-    let entries = records.filter_map(|(_, record)| record.read_as::<RosterEntry>());
-    entries
-        .map(|entry| Rostered {
-            node: entry.node,
-            name: published_name(node.view(), entry.node).unwrap_or(&entry.name).to_string(),
-            removed: node.gossip().roster().is_removed(entry.node),
-            entry,
-        })
-        .collect()
+    roster::admissions(node.snapshot())
 }
 
 /// A node that another one let in.

@@ -5,15 +5,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Home, ServiceKey, VolumeName};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::engine::Node;
-use crate::placement::Misfit;
-use crate::text::{node_name, published_name};
-use crate::view::View;
+use crate::forecast::misses::home_name;
 
 /// A volume that has a home.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, JsonSchema)]
@@ -53,30 +50,4 @@ pub fn volumes(node: &Node) -> Vec<VolumeRow> {
         mounted_by: users.get(volume).into_iter().flatten().map(ToString::to_string).collect(),
     };
     view.volumes().iter().map(row).collect()
-}
-
-/// The name of a node that has data. If it does not belong any more, the one that it had then.
-pub(super) fn home_name(view: &View, node: NodeId) -> String {
-    let is_known = published_name(view, node).is_some();
-    let mut homes = view.volumes().values().filter(|home| home.node == node && !is_known);
-    homes.find_map(|home| home.name.as_ref()).map_or_else(|| node_name(view, node), ToString::to_string)
-}
-
-/// Where the data is that keeps a replica off a node, and how that one is.
-pub(super) fn whereabouts(view: &View, misfit: &Misfit) -> Option<String> {
-    let Misfit::DataElsewhere(volume, home) = misfit else { return None };
-    let name = home_name(view, *home);
-    let state = match view.nodes().get(home).filter(|known| known.header.is_some()).map(|known| known.state) {
-        None => {
-            return Some(alloc::format!(
-                "its data is on {name}, which is no member any more: say where it is now by \
-                 `dunlin volume home {volume} NODE`, or give it up by `dunlin volume rm {volume} --forget`"
-            ));
-        }
-        Some(Some(MemberState::Alive) | None) => "",
-        Some(Some(MemberState::Suspect)) => ", which does not answer right now",
-        Some(Some(MemberState::Down)) => ", which is down",
-        Some(Some(MemberState::Left)) => ", which has left",
-    };
-    Some(alloc::format!("its data is on {name}{state} ({})", volume.described()))
 }

@@ -21,7 +21,7 @@ pub(super) fn wave_row(node: &Node, stack: &StackName) -> Option<WaveRow> {
     let mut words = Vec::new();
     let mut nodes = Vec::new();
     for first in &wave.nodes {
-        let said = node.wave_outcome(stack, wave, *first);
+        let said = node.waves.outcome(node.snapshot(), stack, wave, *first);
         let is_there = view.nodes().get(first).and_then(|known| known.state);
         let (state, words_of) = match (said, is_there) {
             (Some(Outcome::Restarted), _) => ("restarted", outcome_text(Outcome::Restarted)),

@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
-use dunlin_gossip::contract::PersistSeq;
+use dunlin_gossip::contract::{MemberState, PersistSeq};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, ServiceKey};
@@ -228,6 +228,18 @@ impl Acks {
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
+}
+
+/// When and where a write is acknowledged.
+#[derive(Clone, Copy)]
+pub(crate) struct Keep {
+    pub(crate) ack: Ack,
+    pub(crate) timeout: Duration,
+}
+
+/// True for a member that can be waited for.
+pub(crate) const fn is_there(state: MemberState) -> bool {
+    matches!(state, MemberState::Alive | MemberState::Suspect)
 }
 
 #[cfg(test)]

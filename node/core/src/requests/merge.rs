@@ -16,12 +16,12 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{RevisionId, Rollout, Service, ServiceKey, ServiceName, ServiceSpec};
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Instant, Wall};
+use dunlin_gossip::wire;
 use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
 
 use crate::contract::{DesiredEvent, Request};
 use crate::engine::Node;
-use crate::requests::Batch;
-use crate::requests::scale::specification;
+use crate::snapshot::Batch;
 use crate::view::{View, manifests, service_key};
 
 /// The services that this node may have to merge.
@@ -179,7 +179,7 @@ impl Node {
 
     fn merge(&mut self, key: &ServiceKey, now: Instant, wall: Wall) {
         let siblings = self.gossip.state().upcoming(&RecordId::service(key));
-        let Some(batch) = self.plan_merge(key, &siblings, self.stamp(wall)) else { return };
+        let Some(batch) = self.plan_merge(key, &siblings, self.snapshot().stamp(wall)) else { return };
         // If the write is refused, the conflict stays listed.
         if self.gossip.tell(now, wall, batch, &mut self.gouts).is_ok() {
             self.log.service(key, DesiredEvent::ServiceMerged);
@@ -200,6 +200,11 @@ impl Node {
         if state.upcoming_value(&kept).is_none() {
             batch.push((kept, edit.payload().map(Vec::from)));
         }
-        self.may_edit(&batch).is_ok().then_some(batch)
+        self.snapshot().may_edit(&batch).is_ok().then_some(batch)
     }
+}
+
+/// The bytes of the specification in a service's record; none for a removal.
+pub(crate) fn specification(record: &Record) -> Option<&[u8]> {
+    record.payload().and_then(wire::specification)
 }

@@ -9,6 +9,7 @@ pub(crate) mod origin;
 pub(crate) mod resolve_conflict;
 pub(crate) mod scale;
 pub(crate) mod validate;
+pub(crate) mod volumes;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -30,34 +31,22 @@ use crate::contract::{
     TokenProblem, Written,
 };
 use crate::engine::Node;
+use crate::forecast;
 use crate::lease;
-use crate::nodes::tokens;
-use crate::query::{ask, trust};
-use crate::requests::ack::{Acks, WriteWait};
-use crate::requests::one_service::merged;
-use crate::text::node_name;
-use crate::view::{View, manifests, service_key};
-
-/// Records of one batch: a register, and its new value or none.
-pub(crate) type Batch = Vec<(RecordId, Option<Vec<u8>>)>;
+use crate::nodes::{roster, tokens};
+use crate::requests::ack::{Acks, Keep, WriteWait, is_there};
+use crate::snapshot::Batch;
+use crate::text::{listed, node_name};
+use crate::view::{View, service_key};
 
 /// How long a token, an admission or a goodbye may take.
 const SHORT: Duration = Duration::from_secs(10);
 /// For writes whose author is not asked how many nodes shall keep them.
 const SOON: Keep = Keep { ack: Ack::Default, timeout: SHORT };
-/// Members, or volumes, that one warning names.
-const MAX_NAMED: usize = 5;
 /// How the warning about those begins who get a write later.
 const DOWN: &str = "down, and without this until they are back";
 /// A write this old that was never seen here has been superseded, if this node has synced since.
 const OLD: Duration = Duration::from_secs(60);
-
-/// When and where a write is acknowledged.
-#[derive(Clone, Copy)]
-pub(crate) struct Keep {
-    pub(crate) ack: Ack,
-    pub(crate) timeout: Duration,
-}
 
 /// A write on its way: which request, for whom, and what its author should know.
 struct Asked<'a> {
@@ -112,11 +101,12 @@ impl Node {
                 self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Restart { services, ack, timeout } => {
-                let (batch, warnings) = self.restarting(&services, wall)?;
+                let (batch, warnings) = self.rollout_editor().restart_all(&services, wall)?;
                 self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Rollout { service, order, ack, timeout } => {
-                self.edit(quiet(), self.order_rollout(&service, &order, wall)?, Keep { ack, timeout }, now, wall)
+                let batch = self.rollout_editor().order_rollout(&service, &order, wall)?;
+                self.edit(quiet(), batch, Keep { ack, timeout }, now, wall)
             }
             Request::Remove { stack, ack, timeout } => {
                 self.write(quiet(), self.removal(&stack)?, Keep { ack, timeout }, now, wall)
@@ -148,7 +138,8 @@ impl Node {
                 self.edit(asked(warnings), batch, Keep { ack, timeout }, now, wall)
             }
             Request::HouseVolume { volume, node, stack, ack, timeout } => {
-                self.write(quiet(), self.housing(&volume, node, stack, wall)?, Keep { ack, timeout }, now, wall)
+                let batch = volumes::set_home(self.snapshot(), &volume, node, stack, wall)?;
+                self.write(quiet(), batch, Keep { ack, timeout }, now, wall)
             }
             Request::SetNetworkPool { range } => self.write(quiet(), self.pool_change(range, wall)?, SOON, now, wall),
             Request::Leave => self.leave(id, now),
@@ -186,7 +177,7 @@ impl Node {
 
     /// Writes what takes parts of old values over.
     fn edit(&mut self, asked: Asked<'_>, batch: Batch, keep: Keep, now: Instant, wall: Wall) -> Result<(), Reply> {
-        self.may_edit(&batch)?;
+        self.snapshot().may_edit(&batch)?;
         self.write(asked, batch, keep, now, wall)
     }
 
@@ -209,7 +200,7 @@ impl Node {
         let services = batch.iter().filter(|(id, _)| matches!(id.kind, Kind::SERVICE | Kind::STAGED));
         let revision = |(id, payload): &(RecordId, Option<Vec<u8>>)| {
             let key = service_key(&id.key)?;
-            let revision = self.revision_of_bytes(&key, payload.as_ref()?);
+            let revision = self.rollout_editor().revision_of_bytes(&key, payload.as_ref()?);
             Some((key, revision))
         };
         services.filter_map(revision).collect()
@@ -254,19 +245,19 @@ impl Node {
         let (services, idle) = self.keep_replicas(stack, services, options);
         let services = &services;
         let removals = self.check_replacement(stack, services, options)?;
-        let mut warnings = ask::plan(&self.view, &self.voters().voters, stack, services, policies)?.warnings;
+        let mut warnings = forecast::plan(&self.view, &self.voters().voters, stack, services, policies)?.warnings;
         lease::admit::check(stack, services)?;
         validate::naming(stack, services)?;
         validate::order(stack, services, |_| true)?;
         warnings.extend(self.voters_warning(services));
         warnings.extend(removals.into_iter().chain(idle));
-        let stamp = self.stamp(wall);
-        let services = &self.begin_jobs(stack, &self.anew_as_before(stack, services), stamp);
+        let stamp = self.snapshot().stamp(wall);
+        let services = &self.begin_jobs(stack, &self.rollout_editor().anew_as_before(stack, services), stamp);
         let named = services.keys().map(|name| (name.clone(), stamp)).collect();
         let manifest = self.next_manifest(stack, stamp, named);
         if let Some(waves) = waves {
             validate::staged(stack, services)?;
-            if let Some(mut batch) = self.staging(stack, services, policies, waves, &manifest)? {
+            if let Some(mut batch) = self.rollout_editor().stage(stack, services, policies, waves, &manifest)? {
                 batch.extend(self.record_origin(stack, options));
                 warnings.extend(validate::unordered(services));
                 return Ok((batch, warnings));
@@ -275,10 +266,10 @@ impl Node {
         }
         let target = |name: &ServiceName, service: &Service| {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-            self.target(&key, &codec::encode(service))
+            self.rollout_editor().target(&key, &codec::encode(service))
         };
         let targets = services.iter().map(|(name, service)| (name.clone(), target(name, service))).collect();
-        let ordered = self.begin_rollouts(stack, &targets, policies, stamp);
+        let ordered = self.rollout_editor().begin_rollouts(stack, &targets, policies, stamp);
         let rollouts = ordered.rollouts;
         let manifest = StackManifest { rollouts, ..manifest };
         let mut batch = self.record_origin(stack, options);
@@ -291,31 +282,8 @@ impl Node {
         batch.extend(dropped.map(|(key, ..)| (RecordId::service(key), None)));
         batch.extend(ordered.batch);
         batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
-        batch.extend(self.unstaging(stack));
+        batch.extend(self.rollout_editor().unstage(stack));
         Ok((batch, warnings))
-    }
-
-    /// The stamp of a batch written now, or a little less where an hour was closed or something newer is written anew.
-    pub(crate) fn stamp(&self, wall: Wall) -> Hlc {
-        Hlc((self.gossip.state().clock().0 + 1).max(Hlc::from_wall(wall).0))
-    }
-
-    /// The manifest that the next one supersedes, on disk or not, with what was added to it elsewhere at the same time.
-    pub(crate) fn manifest(&self, stack: &StackName) -> StackManifest {
-        let state = self.gossip.state();
-        let records = state.upcoming(&RecordId::stack(stack));
-        let Some(held) = manifests(&records) else {
-            // What cannot be read leaves what was known before.
-            return self.view.stacks().get(stack).map(|(_, manifest)| manifest.clone()).unwrap_or_default();
-        };
-        let siblings = held.into_iter().map(|(record, manifest)| (record.hlc(), manifest)).collect();
-        let Some(((_, mut manifest), added)) = merged(siblings) else { return StackManifest::default() };
-        let is_held = |service: &ServiceName| {
-            let key = ServiceKey { stack: stack.clone(), service: service.clone() };
-            state.upcoming_value(&RecordId::service(&key)).is_some()
-        };
-        manifest.services.extend(added.into_iter().filter(|(service, _)| is_held(service)));
-        manifest
     }
 
     /// The manifest of a deploy that is newer than all that are known, with nothing attached.
@@ -326,14 +294,14 @@ impl Node {
         services: BTreeMap<ServiceName, Hlc>,
     ) -> StackManifest {
         let staged = self.view.last_wave(stack).map(|wave| wave.deployed).unwrap_or_default();
-        let newest = self.manifest(stack).deployed.max(staged);
+        let newest = self.snapshot().manifest(stack).deployed.max(staged);
         let deployed = stamp.max(Hlc(newest.0.saturating_add(1)));
         StackManifest { deployed, services, rollouts: BTreeMap::new() }
     }
 
     pub(crate) fn removal(&self, stack: &StackName) -> Result<Batch, Reply> {
         let mut keys: BTreeSet<ServiceKey> = self.view.held(stack).map(|(key, ..)| key.clone()).collect();
-        let staged = self.unstaging(stack);
+        let staged = self.rollout_editor().unstage(stack);
         // Its volumes stay when its last service goes.
         let is_left = self.view.stacks().contains_key(stack)
             || self.view.volumes().values().any(|home| home.stack.as_ref() == Some(stack));
@@ -346,10 +314,10 @@ impl Node {
             });
         }
         // Also those of which nothing is understood here.
-        let named = self.manifest(stack).services.into_keys();
+        let named = self.snapshot().manifest(stack).services.into_keys();
         keys.extend(named.map(|service| ServiceKey { stack: stack.clone(), service }));
         let mut batch: Batch = keys.iter().map(|key| (RecordId::service(key), None)).collect();
-        self.view.rollouts_of(stack).for_each(|key| self.forget_rollouts(key, &mut batch));
+        self.view.rollouts_of(stack).for_each(|key| self.rollout_editor().forget_rollouts(key, &mut batch));
         batch.push((RecordId::stack(stack), None));
         batch.extend(staged);
         batch.extend(self.forget_origin(stack));
@@ -369,7 +337,7 @@ impl Node {
             self.has_uses_left(token, Some(entry.node))?;
         }
         // By the names of now: a node that was renamed since its admission needs that one, and no longer the old one.
-        let namesake = trust::rostered(self).into_iter().find(|other| {
+        let namesake = roster::admissions(self.snapshot()).into_iter().find(|other| {
             let stands =
                 matches!(self.gossip.member_state(other.node), Some(MemberState::Alive | MemberState::Suspect));
             other.name == entry.name.as_str() && other.node != entry.node && (stands || other.node == self.me)
@@ -418,11 +386,6 @@ impl Node {
     }
 }
 
-/// True for a member that can be waited for.
-pub(crate) const fn is_there(state: MemberState) -> bool {
-    matches!(state, MemberState::Alive | MemberState::Suspect)
-}
-
 /// What the author of a write should know of those who are not known to have it: if all were to, if too few have it,
 /// and if no other node has though he asked for no number, since that promises a second disk.
 fn lacking(view: &View, gossip: &Gossip, ack: Ack, written: &Written) -> Vec<String> {
@@ -449,12 +412,4 @@ fn named(view: &View, what: &str, nodes: impl Iterator<Item = NodeId>) -> Option
     let mut names: Vec<String> = nodes.map(|node| node_name(view, node)).collect();
     names.sort_unstable();
     (!names.is_empty()).then(|| alloc::format!("{what}: {}", listed(names)))
-}
-
-/// Names in a warning: the first few, and how many there are more.
-pub(crate) fn listed(mut names: Vec<String>) -> String {
-    let more = names.len().saturating_sub(MAX_NAMED);
-    names.truncate(MAX_NAMED);
-    let more = if more > 0 { alloc::format!(" and {more} more") } else { String::new() };
-    names.join(", ") + &more
 }

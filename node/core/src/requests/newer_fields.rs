@@ -9,16 +9,15 @@ use alloc::string::{String, ToString};
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::wire::{Grasp, Kind, Record, RecordId};
+use dunlin_gossip::wire::{Grasp, Record, RecordId};
 
-use crate::contract::{AgentProblem, NodeEvent, Reply};
-use crate::engine::Node;
-use crate::requests::Batch;
+use crate::contract::{AgentProblem, Reply};
+use crate::snapshot::{Batch, Snapshot};
 use crate::text::register_text;
 
-impl Node {
+impl Snapshot<'_> {
     /// Refuses a batch that would drop fields of what is held. What is written again exactly as its author wrote it drops none.
-    pub(crate) fn may_edit(&self, batch: &Batch) -> Result<(), Reply> {
+    pub(crate) fn may_edit(self, batch: &Batch) -> Result<(), Reply> {
         for (id, payload) in batch {
             let Some(payload) = payload else { continue };
             let held = self.gossip.state().upcoming(id);
@@ -31,20 +30,7 @@ impl Node {
         Ok(())
     }
 
-    /// A service is run without the fields that this version does not know: whoever reads this node's log shall know it.
-    pub(crate) fn tell_of_foreign_fields(&mut self, id: &RecordId) {
-        if id.kind != Kind::SERVICE {
-            return;
-        }
-        let Some(record) = self.gossip.state().value(id) else { return };
-        if self.config.wire.grasp(record) != Grasp::Part {
-            return;
-        }
-        let service = String::from_utf8_lossy(&id.key).into_owned();
-        self.log.node(self.me, NodeEvent::UnknownFields { service, version: self.config.header.version.clone() });
-    }
-
-    fn newer_fields(&self, id: &RecordId, record: &Record) -> AgentProblem {
+    fn newer_fields(self, id: &RecordId, record: &Record) -> AgentProblem {
         let ordered = |node| alloc::format!("what is ordered of node {}", self.called(node).0);
         AgentProblem::NewerFields {
             record: id.ordered_node().map_or_else(|| register_text(id), ordered),
@@ -54,7 +40,7 @@ impl Node {
     }
 
     /// A node that is there and speaks more than this one: the author, if it still does, or the first.
-    fn newer(&self, record: &Record) -> Option<NodeId> {
+    fn newer(self, record: &Record) -> Option<NodeId> {
         let author = record.author().map(|author| author.node);
         let is_there = |node: &NodeId| self.gossip.member_state(*node) == Some(MemberState::Alive);
         let speaks_more = |node: &NodeId| self.gossip.declared_by(*node) > self.config.wire;
@@ -62,7 +48,7 @@ impl Node {
         author.into_iter().chain(all).filter(is_there).find(speaks_more)
     }
 
-    fn called(&self, node: NodeId) -> (String, String) {
+    fn called(self, node: NodeId) -> (String, String) {
         let header = self.view.nodes().get(&node).and_then(|known| known.header.as_ref());
         header.map_or_else(
             || (node.to_string(), "of a later version".to_string()),

@@ -12,8 +12,8 @@ use dunlin_gossip::wire::{RecordId, codec};
 
 use crate::contract::{DeployOptions, Problem, StackProblem};
 use crate::engine::Node;
-use crate::requests::{Batch, listed};
-use crate::text::node_name;
+use crate::snapshot::Batch;
+use crate::text::{listed, node_name};
 
 /// The longest path that Linux accepts.
 const MAX_FOLDER: usize = 4_096;
@@ -32,7 +32,7 @@ impl Node {
         if options.folder.as_ref().is_some_and(|folder| folder.len() > MAX_FOLDER) {
             return Err(StackProblem::ProjectPathTooLong { limit: MAX_FOLDER }.into());
         }
-        let mut running: BTreeSet<ServiceName> = self.manifest(stack).services.into_keys().collect();
+        let mut running: BTreeSet<ServiceName> = self.snapshot().manifest(stack).services.into_keys().collect();
         running.extend(self.view.wave(stack).into_iter().flat_map(|wave| wave.services.keys().cloned()));
         let removed = running.iter().filter(|name| !services.contains_key(*name));
         let removed: Vec<String> = removed.map(ToString::to_string).collect();

@@ -10,30 +10,33 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::model::{Mode, Service, ServiceKey, ServiceName, StackName};
 use dunlin_gossip::time::Wall;
-use dunlin_gossip::wire::{self, Record, RecordId, codec};
+use dunlin_gossip::wire::{Record, RecordId, codec};
 
+use crate::conflicts;
 use crate::contract::{DeployOptions, Reply, ServiceProblem, StackProblem};
 use crate::engine::Node;
-use crate::requests::Batch;
 use crate::requests::contradictions::never;
+use crate::requests::merge::specification;
 use crate::requests::validate;
+use crate::snapshot::Batch;
 
 impl Node {
     /// The batch that scales a service, and warnings for its author.
     pub(crate) fn scaling(&self, key: &ServiceKey, replicas: u32, wall: Wall) -> Result<(Batch, Vec<String>), Reply> {
         self.view.services().get(key).ok_or_else(|| unknown(key))?;
-        self.without_wave(&key.stack, "deploy with --activate")?;
+        self.rollout_editor().refuse_during_wave(&key.stack, "deploy with --activate")?;
         // The last write counts, even if it is not on disk yet or was rolled back.
         let (state, register) = (self.gossip.state(), RecordId::service(key));
         let held = state.upcoming_value(&register).ok_or_else(|| unknown(key))?;
-        let (stamp, mut manifest) = (self.stamp(wall), self.manifest(&key.stack));
+        let (stamp, mut manifest) = (self.snapshot().stamp(wall), self.snapshot().manifest(&key.stack));
         let payload = self.scale_value(key, &held, replicas, stamp)?;
         let is_rival = |other: &Record| specification(other).is_some_and(|spec| Some(spec) != specification(&held));
-        let has_conflict = self.conflict_about(&register).is_some() && state.upcoming(&register).iter().any(is_rival);
+        let has_conflict =
+            conflicts::about(self.snapshot(), &register).is_some() && state.upcoming(&register).iter().any(is_rival);
         let warning = has_conflict.then(|| format!("{key} had conflicting versions; scaling keeps the one in force"));
         manifest.services.insert(key.service.clone(), stamp);
         let mut batch = Batch::from([(register, Some(payload))]);
-        if let Some(rollout) = self.scaled_rollout(key, replicas, stamp) {
+        if let Some(rollout) = self.rollout_editor().scaled_rollout(key, replicas, stamp) {
             batch.extend(rollout);
             manifest.rollouts.insert(key.service.clone(), stamp);
         }
@@ -95,11 +98,6 @@ impl Node {
         payload.extend(specification(held).map_or_else(|| codec::encode(&force.service.spec), <[u8]>::to_vec));
         Ok(payload)
     }
-}
-
-/// The bytes of the specification in a service's record; none for a removal.
-pub(crate) fn specification(record: &Record) -> Option<&[u8]> {
-    record.payload().and_then(wire::specification)
 }
 
 fn unknown(key: &ServiceKey) -> Reply {

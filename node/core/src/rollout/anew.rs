@@ -15,26 +15,26 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{self, RecordId, codec};
 
+use super::order::RolloutEditor;
 use super::turns;
 use crate::contract::{Reply, ServiceProblem};
-use crate::engine::Node;
-use crate::requests::Batch;
+use crate::snapshot::Batch;
 use crate::view::View;
 
-impl Node {
+impl RolloutEditor<'_> {
     /// What starts all replicas of services anew, and what their author should know.
-    pub(crate) fn restarting(
-        &self,
+    pub(crate) fn restart_all(
+        self,
         services: &BTreeSet<ServiceKey>,
         wall: Wall,
     ) -> Result<(Batch, Vec<String>), Reply> {
         if services.is_empty() {
             return Err(ServiceProblem::NoneNamed.into());
         }
-        let stamp = self.stamp(wall);
+        let stamp = self.cluster.stamp(wall);
         let (mut batch, mut warnings, mut manifests) = (Batch::new(), Vec::new(), BTreeMap::new());
         for key in services {
-            let manifest = manifests.entry(&key.stack).or_insert_with(|| self.manifest(&key.stack));
+            let manifest = manifests.entry(&key.stack).or_insert_with(|| self.cluster.manifest(&key.stack));
             batch.extend(self.restart(key, stamp, manifest, &mut warnings)?);
         }
         let manifests = manifests.into_iter();
@@ -43,22 +43,22 @@ impl Node {
     }
 
     fn restart(
-        &self,
+        self,
         key: &ServiceKey,
         stamp: Hlc,
         manifest: &mut StackManifest,
         warnings: &mut Vec<String>,
     ) -> Result<Batch, Reply> {
         let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
-        let force = self.view.services().get(key).ok_or_else(unknown)?;
-        self.without_wave(&key.stack, "deploy with --activate")?;
+        let force = self.cluster.view.services().get(key).ok_or_else(unknown)?;
+        self.refuse_during_wave(&key.stack, "deploy with --activate")?;
         let (asked, held) = self.last_asked(key).ok_or_else(unknown)?;
         let mut service = held.read_as().unwrap_or_else(|| (*force.service).clone());
         if service.mode.cron().is_some() {
             return Err(ServiceProblem::RestartsCron { key: key.clone() }.into());
         }
         if let Some(job) = service.mode.job_mut() {
-            let begun = self.after_claims(key, stamp);
+            let begun = self.cluster.stamp_after_claims(key, stamp);
             (job.since, job.again) = (begun, begun);
             // As its author wrote it: other bytes would be another revision.
             let mut payload = codec::encode(&service.mode);
@@ -66,7 +66,8 @@ impl Node {
             manifest.services.insert(key.service.clone(), stamp);
             return Ok(Batch::from([(RecordId::service(key), Some(payload))]));
         }
-        let has_gone_back = self.view.is_rolled_back(key) && self.view.asked(key).is_some_and(|(on, _)| on == asked);
+        let has_gone_back =
+            self.cluster.view.is_rolled_back(key) && self.cluster.view.asked(key).is_some_and(|(on, _)| on == asked);
         if has_gone_back {
             // What failed must not come back by this.
             service.spec = force.service.spec.clone();
@@ -76,28 +77,29 @@ impl Node {
         if has_gone_back {
             // A newer version may have written the one that is in force, too.
             let kept = RecordId::revision(key, force.revision);
-            self.may_edit(&Batch::from([(kept, Some(payload.clone()))]))?;
+            self.cluster.may_edit(&Batch::from([(kept, Some(payload.clone()))]))?;
         }
         let before = self.last_order(key);
         let policy = before.as_ref().map(|order| order.policy).unwrap_or_default();
         // All others run the same already, unless they still wait for its canaries.
         let of_asked = before.as_ref().filter(|order| order.of == asked && !has_gone_back);
-        let promoted = !of_asked.is_some_and(|order| turns::awaits_canaries(&self.view, key, order));
+        let promoted = !of_asked.is_some_and(|order| turns::awaits_canaries(self.cluster.view, key, order));
         let begun = self.begin_rollout(key, policy, self.target(key, &payload), stamp, false);
         // Who has not gone over yet comes from the version before, to which a failure leads back.
         let back = of_asked.and_then(|order| order.from);
-        let mut claims = self.view.of_service(key);
-        let way = back.filter(|_| claims.any(|(node, _, alloc)| turns::is_older(&self.view, node, alloc, asked)));
+        let mut claims = self.cluster.view.of_service(key);
+        let way =
+            back.filter(|_| claims.any(|(node, _, alloc)| turns::is_older(self.cluster.view, node, alloc, asked)));
         let begun = begun.map(|rollout| {
             let from = rollout.from.map(|from| way.unwrap_or(from));
             Rollout { promoted, from, ..rollout }
         });
-        warnings.extend(paused(&self.view, key));
+        warnings.extend(paused(self.cluster.view, key));
         if has_gone_back {
             let text = "went back from a version that failed; what runs is started anew, and is what is wanted now";
             warnings.push(alloc::format!("{key} {text}"));
         }
-        if of_asked.is_some_and(|order| turns::is_untried(&self.view, key, order)) {
+        if of_asked.is_some_and(|order| turns::is_untried(self.cluster.view, key, order)) {
             warnings.push(alloc::format!("the canaries of {key} are started anew, and the others wait for them still"));
         }
         let mut batch = self.go_over(key, payload, begun, stamp, manifest);
@@ -107,10 +109,11 @@ impl Node {
 
     /// Who goes back once all has begun anew comes to where that led before: to the version before this one, and to none that has
     /// failed. The last that was put aside is held to be the one before.
-    fn keep_way_back(&self, key: &ServiceKey, back: Option<RevisionId>, failed: Option<RevisionId>, batch: &mut Batch) {
-        let state = self.gossip.state();
+    fn keep_way_back(self, key: &ServiceKey, back: Option<RevisionId>, failed: Option<RevisionId>, batch: &mut Batch) {
+        let state = self.cluster.gossip.state();
         // What still runs is looked after by what is kept of it.
-        let runs = |revision: &RevisionId| self.view.of_service(key).any(|(.., alloc)| alloc.revision == *revision);
+        let runs =
+            |revision: &RevisionId| self.cluster.view.of_service(key).any(|(.., alloc)| alloc.revision == *revision);
         if let Some(failed) = failed.filter(|failed| !runs(failed)) {
             let register = RecordId::revision(key, failed);
             batch.retain(|(id, _)| *id != register);
@@ -123,15 +126,15 @@ impl Node {
     }
 
     /// A moment that makes another revision of a specification than any that is known, however wrong clocks were.
-    fn next_anew(&self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc) -> u64 {
-        let known = self.view.kept(key).map(|(_, kept)| &kept.service.spec).chain([spec]);
+    fn next_anew(self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc) -> u64 {
+        let known = self.cluster.view.kept(key).map(|(_, kept)| &kept.service.spec).chain([spec]);
         let last = known.map(|spec| spec.restarted_ms).max().unwrap_or(0);
         stamp.wall().0.max(last.saturating_add(1))
     }
 
     /// The services of a deploy, each with the moment at which it was last started anew.
     pub(crate) fn anew_as_before(
-        &self,
+        self,
         stack: &StackName,
         services: &BTreeMap<ServiceName, Service>,
     ) -> BTreeMap<ServiceName, Service> {
@@ -144,16 +147,16 @@ impl Node {
     }
 
     /// When a service was last started anew, on disk already or not.
-    fn last_anew(&self, key: &ServiceKey) -> u64 {
-        let on_disk = self.view.asked(key).map(|(revision, _)| revision);
+    fn last_anew(self, key: &ServiceKey) -> u64 {
+        let on_disk = self.cluster.view.asked(key).map(|(revision, _)| revision);
         let coming = self.last_asked(key).filter(|(asked, _)| Some(*asked) != on_disk);
         let coming = coming.and_then(|(_, record)| record.read_as::<Service>());
-        coming.map_or_else(|| self.view.anew(key), |service| service.spec.restarted_ms)
+        coming.map_or_else(|| self.cluster.view.anew(key), |service| service.spec.restarted_ms)
     }
 
     /// True if a known revision says the same as a specification, but for what only made all begin anew: an order, or a
     /// new revision of what goes first.
-    pub(super) fn is_but_anew(&self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
+    pub(super) fn is_but_anew(self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
         let plain = |spec: &ServiceSpec| {
             let mut spec = spec.clone();
 
@@ -161,7 +164,7 @@ impl Node {
             spec.depends_on.iter_mut().for_each(|first| first.revision = None);
             spec
         };
-        self.view.at_revision(key, revision).is_some_and(|known| plain(&known.spec) == plain(spec))
+        self.cluster.view.at_revision(key, revision).is_some_and(|known| plain(&known.spec) == plain(spec))
     }
 }
 

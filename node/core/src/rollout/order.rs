@@ -17,9 +17,8 @@ use dunlin_gossip::wire::{self, Kind, Record, RecordId, codec, rehearsal};
 
 use super::turns;
 use crate::contract::{Reply, RolloutOrder, ServiceProblem};
-use crate::engine::Node;
-use crate::requests::Batch;
-use crate::view::merged_rollout;
+use crate::snapshot::{Batch, Snapshot};
+use crate::view::{View, merged_rollout};
 
 /// What a deploy writes besides its services.
 #[derive(Default)]
@@ -37,10 +36,20 @@ pub(crate) struct Target {
     count: Option<u32>,
 }
 
-impl Node {
+/// Builds the records that begin, steer and end rollouts. It writes nothing itself.
+#[derive(Clone, Copy)]
+pub(crate) struct RolloutEditor<'a> {
+    pub(super) cluster: Snapshot<'a>,
+}
+
+impl<'a> RolloutEditor<'a> {
+    pub(crate) const fn new(cluster: Snapshot<'a>) -> Self {
+        Self { cluster }
+    }
+
     /// The rollouts that a deploy begins.
     pub(crate) fn begin_rollouts(
-        &self,
+        self,
         stack: &StackName,
         targets: &BTreeMap<ServiceName, Target>,
         policies: &BTreeMap<ServiceName, RolloutPolicy>,
@@ -58,42 +67,42 @@ impl Node {
             }
         }
         let is_named = |key: &&ServiceKey| targets.contains_key(&key.service);
-        for key in self.view.rollouts_of(stack).filter(|key| !is_named(key)) {
+        for key in self.cluster.view.rollouts_of(stack).filter(|key| !is_named(key)) {
             self.forget_rollouts(key, &mut ordered.batch);
         }
         ordered
     }
 
     /// Drops all that is held about a service's rollouts.
-    pub(crate) fn forget_rollouts(&self, key: &ServiceKey, batch: &mut Batch) {
+    pub(crate) fn forget_rollouts(self, key: &ServiceKey, batch: &mut Batch) {
         if self.last_order(key).is_some() {
             batch.push((RecordId::rollout(key), None));
         }
-        batch.extend(self.view.kept(key).map(|(revision, _)| (RecordId::revision(key, revision), None)));
-        batch.extend(self.view.failed(key).map(|(register, _)| (register.clone(), None)));
+        batch.extend(self.cluster.view.kept(key).map(|(revision, _)| (RecordId::revision(key, revision), None)));
+        batch.extend(self.cluster.view.failed(key).map(|(register, _)| (register.clone(), None)));
     }
 
     /// What was said last of a service's rollout, on disk already or not: what is written next supersedes it.
-    pub(super) fn last_order(&self, key: &ServiceKey) -> Option<Rollout> {
-        let (state, service) = (self.gossip.state(), self.last_asked(key).map(|(_, record)| record));
+    pub(super) fn last_order(self, key: &ServiceKey) -> Option<Rollout> {
+        let (state, service) = (self.cluster.gossip.state(), self.last_asked(key).map(|(_, record)| record));
         merged_rollout(&state.upcoming(&RecordId::rollout(key)), service.as_ref()).map(|(_, rollout)| rollout)
     }
 
     /// What a service's author asked for last, on disk already or not, and its revision.
-    pub(super) fn last_asked(&self, key: &ServiceKey) -> Option<(RevisionId, Record)> {
-        let record = self.gossip.state().upcoming_value(&RecordId::service(key))?;
+    pub(super) fn last_asked(self, key: &ServiceKey) -> Option<(RevisionId, Record)> {
+        let record = self.cluster.gossip.state().upcoming_value(&RecordId::service(key))?;
         let specification = record.payload().and_then(wire::specification).unwrap_or_default();
         Some((RevisionId(hash64(specification)), record))
     }
 
     /// How many slots were asked for last; none where these are nodes.
-    fn last_count(&self, key: &ServiceKey) -> Option<u32> {
+    fn last_count(self, key: &ServiceKey) -> Option<u32> {
         self.last_asked(key)?.1.read_as::<Service>()?.mode.count()
     }
 
     /// The register of a rollout that begins now; none where there is nothing to say in one.
     pub(super) fn begin_rollout(
-        &self,
+        self,
         key: &ServiceKey,
         policy: RolloutPolicy,
         Target { revision: to, count }: Target,
@@ -106,13 +115,13 @@ impl Node {
             return None;
         }
         // Where only some act on what is staged, it is in force nowhere else.
-        let asked = || self.view.asked(key).map(|(asked, _)| asked);
-        let (force, ran) = match self.view.acted_wave(&key.stack) {
+        let asked = || self.cluster.view.asked(key).map(|(asked, _)| asked);
+        let (force, ran) = match self.cluster.view.acted_wave(&key.stack) {
             Some(_) => (asked(), asked()),
-            None => (self.view.services().get(key).map(|force| force.revision), self.view.running(key)),
+            None => (self.cluster.view.services().get(key).map(|force| force.revision), self.cluster.view.running(key)),
         };
         let under_way = before.filter(|before| before.of == to && before.undo == undo && force == Some(to));
-        let has_failed = |revision| self.view.has_failed(key, revision, &self.view.update_policy(key));
+        let has_failed = |revision| self.cluster.view.has_failed(key, revision, &self.cluster.view.update_policy(key));
         let failed = under_way.is_some_and(|_| has_failed(to));
         let paused = before.is_some_and(|before| before.paused);
         let begun = match under_way.filter(|_| !failed) {
@@ -123,8 +132,9 @@ impl Node {
                     Some(before) => before.from,
                     // What failed is nothing to go back to, nor is what canaries alone have run, or nobody.
                     None => {
-                        let is_bad =
-                            |before: &Rollout| has_failed(before.of) || turns::is_untried(&self.view, key, before);
+                        let is_bad = |before: &Rollout| {
+                            has_failed(before.of) || turns::is_untried(self.cluster.view, key, before)
+                        };
                         let bad = before.filter(|before| Some(before.of) == force && is_bad(before));
                         bad.and_then(|bad| bad.from).or(ran).filter(|from| *from != to)
                     }
@@ -140,12 +150,12 @@ impl Node {
     /// canaries are waited for, or too many failed, the revision before is needed all the same.
     ///
     /// Whether too many failed depends on how many there were. So what was borne is over before fewer are asked for.
-    fn resized(&self, key: &ServiceKey, rollout: Rollout, count: Option<u32>, stamp: Hlc) -> Rollout {
+    fn resized(self, key: &ServiceKey, rollout: Rollout, count: Option<u32>, stamp: Hlc) -> Rollout {
         let (Some(had), Some(count)) = (self.last_count(key), count) else { return rollout };
         let is_idle = had == 0 || count == 0;
         let is_over = is_idle || (count < had && self.has_borne(key, rollout.of));
         let is_needed = || {
-            let is_awaited = || turns::awaits_canaries(&self.view, key, &rollout);
+            let is_awaited = || turns::awaits_canaries(self.cluster.view, key, &rollout);
             rollout.from.is_some() && (self.has_halted(key, rollout.of) || is_awaited())
         };
         if !is_over || is_needed() {
@@ -157,8 +167,8 @@ impl Node {
 
     /// The more replicas there are the more failures are borne. What too many have failed is not to come back by a
     /// scaling: until the next deploy fewer are borne than have failed it.
-    fn keep_failed(&self, key: &ServiceKey, rollout: &mut Rollout, count: u32) {
-        let failed = self.view.failures(key, rollout.of).count() as u64;
+    fn keep_failed(self, key: &ServiceKey, rollout: &mut Rollout, count: u32) {
+        let failed = self.cluster.view.failures(key, rollout.of).count() as u64;
         let policy = if rollout.undo { &mut rollout.policy.rollback } else { &mut rollout.policy.update };
         let borne = u64::from(count) * u64::from(policy.max_failure_ppm) / 1_000_000;
         if (1..=borne).contains(&failed) && self.has_halted(key, rollout.of) {
@@ -168,38 +178,38 @@ impl Node {
     }
 
     /// True if too many failed a revision, and that had consequences.
-    fn has_halted(&self, key: &ServiceKey, revision: RevisionId) -> bool {
-        let Some((_, order)) = self.view.rollout(key) else { return false };
+    fn has_halted(self, key: &ServiceKey, revision: RevisionId) -> bool {
+        let Some((_, order)) = self.cluster.view.rollout(key) else { return false };
         let policy = if order.undo { &order.policy.rollback } else { &order.policy.update };
-        turns::is_halted(&self.view, key, None, revision, policy)
+        turns::is_halted(self.cluster.view, key, None, revision, policy)
     }
 
     /// True if all have gone over to a revision that some failed on the way.
-    fn has_borne(&self, key: &ServiceKey, revision: RevisionId) -> bool {
-        let mut claims = self.view.of_service(key);
-        self.view.failures(key, revision).next().is_some()
-            && !claims.any(|(node, _, alloc)| turns::is_older(&self.view, node, alloc, revision))
+    fn has_borne(self, key: &ServiceKey, revision: RevisionId) -> bool {
+        let mut claims = self.cluster.view.of_service(key);
+        self.cluster.view.failures(key, revision).next().is_some()
+            && !claims.any(|(node, _, alloc)| turns::is_older(self.cluster.view, node, alloc, revision))
     }
 
     /// True if nothing is wanted of a service, and something is left of it at another revision, as what a dead node
     /// claimed: by that alone a replica would begin at what it had before.
-    fn has_relics(&self, key: &ServiceKey, to: RevisionId) -> bool {
-        self.last_count(key) == Some(0) && self.view.of_service(key).any(|(.., alloc)| alloc.revision != to)
+    fn has_relics(self, key: &ServiceKey, to: RevisionId) -> bool {
+        self.last_count(key) == Some(0) && self.cluster.view.of_service(key).any(|(.., alloc)| alloc.revision != to)
     }
 
     /// What a scaling writes of its service's rollout, if anything: what a newer version wrote stands, with its fields.
-    pub(crate) fn scaled_rollout(&self, key: &ServiceKey, count: u32, stamp: Hlc) -> Option<Batch> {
+    pub(crate) fn scaled_rollout(self, key: &ServiceKey, count: u32, stamp: Hlc) -> Option<Batch> {
         let (asked, _) = self.last_asked(key)?;
         let held = self.last_order(key);
         let first = || self.has_relics(key, asked).then(|| unordered(asked, stamp));
         let mut next = self.resized(key, held.clone().or_else(first)?, Some(count), stamp);
         self.keep_failed(key, &mut next, count);
         let batch = Batch::from([(RecordId::rollout(key), Some(codec::encode(&next)))]);
-        (Some(next) != held && self.may_edit(&batch).is_ok()).then_some(batch)
+        (Some(next) != held && self.cluster.may_edit(&batch).is_ok()).then_some(batch)
     }
 
     /// A service's rollout once a conflict about it is settled: to the version that stays.
-    pub(crate) fn settled_rollout(&self, key: &ServiceKey, payload: &[u8], stamp: Hlc) -> Option<Vec<u8>> {
+    pub(crate) fn settled_rollout(self, key: &ServiceKey, payload: &[u8], stamp: Hlc) -> Option<Vec<u8>> {
         let held = self.last_order(key)?;
         let target = self.target(key, payload);
         self.begin_rollout(key, held.policy, target, stamp, held.undo).map(|rollout| codec::encode(&rollout))
@@ -208,9 +218,9 @@ impl Node {
     /// Keeps the revision that a deploy replaces, and lets go of what is too old, and of failures at what went before. The
     /// one that the rollout leads away `from` is written again: a removal of the stack at the same moment, which the deploy
     /// outlives, must not take it away.
-    fn put_aside(&self, key: &ServiceKey, to: RevisionId, from: Option<RevisionId>, batch: &mut Batch) {
+    fn put_aside(self, key: &ServiceKey, to: RevisionId, from: Option<RevisionId>, batch: &mut Batch) {
         let Some((asked, replaced)) = self.last_asked(key) else { return };
-        let state = self.gossip.state();
+        let state = self.cluster.gossip.state();
         let again = from.filter(|from| *from != asked || asked == to).map(|from| RecordId::revision(key, from));
         let held = again.and_then(|id| Some((state.upcoming_value(&id)?.payload()?.to_vec(), id)));
         batch.extend(held.map(|(payload, id)| (id, Some(payload))));
@@ -220,38 +230,39 @@ impl Node {
         if asked != to {
             batch.extend(replaced.payload().map(|payload| (aside, Some(payload.to_vec()))));
         }
-        let force = self.view.services().get(key).map(|force| force.revision);
+        let force = self.cluster.view.services().get(key).map(|force| force.revision);
         let service = replaced.read_as::<Service>();
         // Who starts a service anew each night still finds the versions of last month.
         let is_spare = |revision: RevisionId| {
             ![Some(to), Some(asked), from, force].contains(&Some(revision))
                 && service.as_ref().is_some_and(|service| self.is_but_anew(key, revision, &service.spec))
-                && !self.view.of_service(key).any(|(.., alloc)| alloc.revision == revision)
+                && !self.cluster.view.of_service(key).any(|(.., alloc)| alloc.revision == revision)
         };
-        let all = self.view.kept(key).map(|(revision, kept)| (kept.hlc, revision));
+        let all = self.cluster.view.kept(key).map(|(revision, kept)| (kept.hlc, revision));
         let (spare, mut kept): (Vec<_>, Vec<_>) = all.partition(|(_, revision)| is_spare(*revision));
         kept.sort_unstable();
         let surplus = (kept.len() + usize::from(asked != to && !is_kept)).saturating_sub(MAX_KEPT);
         let too_old =
             kept.into_iter().filter(|(_, revision)| ![force, Some(asked)].contains(&Some(*revision))).take(surplus);
         batch.extend(spare.into_iter().chain(too_old).map(|(_, revision)| (RecordId::revision(key, revision), None)));
-        let void = self.view.failed(key).filter(|(_, failure)| failure.revision != to);
+        let void = self.cluster.view.failed(key).filter(|(_, failure)| failure.revision != to);
         batch.extend(void.map(|(register, _)| (register.clone(), None)));
     }
 
     /// What a person orders about a rollout.
-    pub(crate) fn order_rollout(&self, key: &ServiceKey, order: &RolloutOrder, wall: Wall) -> Result<Batch, Reply> {
-        let Some((asked, _)) = self.view.asked(key).filter(|_| self.view.services().contains_key(key)) else {
+    pub(crate) fn order_rollout(self, key: &ServiceKey, order: &RolloutOrder, wall: Wall) -> Result<Batch, Reply> {
+        let Some((asked, _)) = self.cluster.view.asked(key).filter(|_| self.cluster.view.services().contains_key(key))
+        else {
             return Err(ServiceProblem::NoSuchService { name: key.to_string() }.into());
         };
-        let stamp = self.stamp(wall);
+        let stamp = self.cluster.stamp(wall);
         // What this order is about need not be on disk yet.
         let newest = self.last_asked(key).map_or(asked, |(newest, _)| newest);
         // Older than that of any deploy: one of the same moment tells where the way leads.
         let held = self.last_order(key).unwrap_or_else(|| unordered(newest, Hlc(0)));
-        let policy = self.view.update_policy(key);
-        let force = self.view.services().get(key).map_or(asked, |force| force.revision);
-        let has_failed = self.view.is_rolled_back(key) || self.view.has_failed(key, force, &policy);
+        let policy = self.cluster.view.update_policy(key);
+        let force = self.cluster.view.services().get(key).map_or(asked, |force| force.revision);
+        let has_failed = self.cluster.view.is_rolled_back(key) || self.cluster.view.has_failed(key, force, &policy);
         let next = match order {
             RolloutOrder::Pause if held.paused => return Err(ServiceProblem::AlreadyPaused.into()),
             RolloutOrder::Pause => Rollout { paused: true, ..held },
@@ -268,7 +279,7 @@ impl Node {
             RolloutOrder::Promote => Rollout { promoted: true, ..held },
             RolloutOrder::Undo { to } => return self.undo(key, *to, has_failed, wall),
         };
-        let void = self.view.failed(key).filter(|(_, failure)| failure.attempt != next.attempt);
+        let void = self.cluster.view.failed(key).filter(|(_, failure)| failure.attempt != next.attempt);
         let mut batch: Batch = void.map(|(register, _)| (register.clone(), None)).collect();
         batch.push((RecordId::rollout(key), Some(codec::encode(&next))));
         Ok(batch)
@@ -276,10 +287,10 @@ impl Node {
 
     /// The way back to a kept revision: by default to the one before. What has only been started anew since is not meant by
     /// that, unless this failed.
-    fn undo(&self, key: &ServiceKey, to: Option<RevisionId>, has_failed: bool, wall: Wall) -> Result<Batch, Reply> {
+    fn undo(self, key: &ServiceKey, to: Option<RevisionId>, has_failed: bool, wall: Wall) -> Result<Batch, Reply> {
         let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
-        let (on_disk, service) = self.view.asked(key).ok_or_else(unknown)?;
-        self.without_wave(&key.stack, "deploy the old file again")?;
+        let (on_disk, service) = self.cluster.view.asked(key).ok_or_else(unknown)?;
+        self.refuse_during_wave(&key.stack, "deploy the old file again")?;
         // What was asked for last need not be on disk yet: then the way back leads to what is.
         let (asked, held) = self.last_asked(key).ok_or_else(unknown)?;
         let upcoming = held.read_as().unwrap_or_else(|| (**service).clone());
@@ -288,7 +299,7 @@ impl Node {
         let last = last.filter(|from| has_failed || is_other(from));
         let replaced = Some(on_disk).filter(|on_disk| *on_disk != asked && is_other(on_disk));
         let newest = || {
-            let others = self.view.kept(key).filter(|(revision, _)| *revision != asked && is_other(revision));
+            let others = self.cluster.view.kept(key).filter(|(revision, _)| *revision != asked && is_other(revision));
             others.max_by_key(|(_, kept)| kept.hlc).map(|(revision, _)| revision)
         };
         let Some(to) = to.or(last).or(replaced).or_else(newest) else {
@@ -297,12 +308,12 @@ impl Node {
         if to == asked {
             return Err(ServiceProblem::AlreadyAtRevision { key: key.clone(), revision: to }.into());
         }
-        let kept = self.gossip.state().upcoming_value(&RecordId::revision(key, to));
+        let kept = self.cluster.gossip.state().upcoming_value(&RecordId::revision(key, to));
         let Some(specification) = kept.as_ref().and_then(|record| wire::specification(record.payload()?)) else {
             return Err(ServiceProblem::RevisionNotKept { key: key.clone(), revision: to }.into());
         };
         // As many as were asked for last.
-        let (stamp, mut mode) = (self.stamp(wall), upcoming.mode);
+        let (stamp, mut mode) = (self.cluster.stamp(wall), upcoming.mode);
         if let Some(job) = mode.job_mut() {
             (job.since, job.again) = (stamp, stamp);
         }
@@ -311,7 +322,7 @@ impl Node {
         let target = self.target(key, &payload);
         let policy = self.last_order(key).map(|rollout| rollout.policy).unwrap_or_default();
         let begun = self.begin_rollout(key, policy, target, stamp, true);
-        let mut manifest = self.manifest(&key.stack);
+        let mut manifest = self.cluster.manifest(&key.stack);
         let mut batch = self.go_over(key, payload, begun, stamp, &mut manifest);
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
         Ok(batch)
@@ -319,7 +330,7 @@ impl Node {
 
     /// What makes this the wanted value of a service, with the rollout that begins by it.
     pub(super) fn go_over(
-        &self,
+        self,
         key: &ServiceKey,
         payload: Vec<u8>,
         begun: Option<Rollout>,
@@ -338,15 +349,15 @@ impl Node {
     }
 
     /// What a service will be once this value is written by this node.
-    pub(crate) fn target(&self, key: &ServiceKey, payload: &[u8]) -> Target {
+    pub(crate) fn target(self, key: &ServiceKey, payload: &[u8]) -> Target {
         let mode = codec::decode_known::<Mode>(payload).ok();
         Target { revision: self.revision_of_bytes(key, payload), count: mode.and_then(|(mode, _)| mode.count()) }
     }
 
     /// The revision that a service's value will have once it is written by this node.
-    pub(crate) fn revision_of_bytes(&self, key: &ServiceKey, payload: &[u8]) -> RevisionId {
-        let held = self.gossip.state().value(&RecordId::service(key)).and_then(|record| record.payload());
-        let written = rehearsal::as_written(self.config.wire, Kind::SERVICE, payload, held);
+    pub(crate) fn revision_of_bytes(self, key: &ServiceKey, payload: &[u8]) -> RevisionId {
+        let held = self.cluster.gossip.state().value(&RecordId::service(key)).and_then(|record| record.payload());
+        let written = rehearsal::as_written(self.cluster.config.wire, Kind::SERVICE, payload, held);
         RevisionId(hash64(wire::specification(&written).unwrap_or_default()))
     }
 }
@@ -358,8 +369,7 @@ fn unordered(of: RevisionId, attempt: Hlc) -> Rollout {
 }
 
 /// Why a rollout does not go on, in words; none if it does, or is over.
-pub(crate) fn halted_by(node: &Node, key: &ServiceKey) -> Option<String> {
-    let view = node.view();
+pub(crate) fn halted_by(view: &View, key: &ServiceKey) -> Option<String> {
     let (_, order) = view.rollout(key)?;
     let force = view.services().get(key)?;
     let policy = view.update_policy(key);

@@ -7,6 +7,7 @@
 //! *Open* slots are a prefix that only grows: everything up to the last of so many slots as may be under way and are not done yet.
 //! For canaries that their health promotes to have been ready is not enough: they have to be ready still.
 
+mod gate;
 mod relapse;
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -1,432 +1,287 @@
-//! Deploys that come into force in waves: some nodes act on them first, and the others once all has stayed well there.
+//! Watches a deploy in waves: a few nodes act on it first, and the others follow once it has stayed healthy there.
 //!
-//! What a deploy would have written is staged in registers of its own; nothing that is in force changes. A node of the first
-//! wave acts on it, and says that it is well once, for the time asked for, its agent has gone on running and all that it
-//! runs of the stack was ready at the new revision. It says so as well if its agent was started again meanwhile, if the
-//! deploy made it panic, or if it could not bring a replica to run: then the wave stays where it is, until somebody deploys again. When all of them are well, one of
-//! them, the first in their order that is there, writes the deploy as if it had been written so from the start.
+//! Such a deploy is staged in registers of its own, and nothing that is in force changes. Each node of the first wave acts on
+//! it and publishes a verdict. The verdict is *well* once its replicas of the stack have been ready at the new revision for the
+//! requested time. An agent restart, a panic over the deploy, or a replica that does not start gives a bad verdict, and the wave
+//! halts until somebody deploys again. When all verdicts are well, the first of these nodes writes the deploy for all.
 //!
-//! Never: a decision by a node outside the first wave. It acts on what is in force, whatever is staged.
+//! Nodes outside the first wave decide nothing here. They act on what is in force.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::hash::{hash64, mix};
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    Asker, Outcome, Phase, ReplicaKey, RolloutPolicy, Service, ServiceKey, ServiceName, Slot, StackManifest, StackName,
-    Verdict, Wave, Waves as Asked,
-};
+use dunlin_gossip::model::{Allocation, Asker, Outcome, Phase, ReplicaKey, Slot, StackName, Verdict, Wave};
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Record, RecordId, codec};
+use dunlin_gossip::wire::RecordId;
 
+use super::order::RolloutEditor;
+use super::staging::staged_registers;
 use crate::allocation::earliest;
-use crate::contract::{DesiredEvent, Reply, StackProblem};
-use crate::engine::Node;
-use crate::placement::{self, Candidate, Waiting};
-use crate::requests::Batch;
-use crate::view::InForce;
+use crate::placement::{self, Waiting};
+use crate::snapshot::{Batch, Snapshot};
+use crate::view::{InForce, View};
 
-/// A first wave has at most so many nodes: their names stand in a record.
-const MAX_FIRST: usize = 256;
-/// The next node of the first wave waits so much longer before it ends the wave: nobody else has by then.
+/// Each node of the first wave waits this much longer than the one before it, before it activates the deploy.
 const STEP: Duration = Duration::from_secs(2);
-/// What was written to end a wave is written again if it is still on after this.
-const AGAIN: Duration = Duration::from_secs(10);
-/// So many ends of waves are remembered, of different stacks: a later deploy may have been made behind a cut.
-const MAX_ENDS: usize = 64;
+/// The pause before a write is repeated that was refused or had no effect.
+const RETRY: Duration = Duration::from_secs(10);
+/// The most stacks whose last activation is remembered. A later deploy may have been made behind a partition.
+const MAX_ACTIVATIONS: usize = 64;
 
-/// A wave of which this node is among the first.
+/// This node's part in one first wave.
 #[derive(Clone, Debug)]
-struct Mine {
+struct Trial {
     deployed: Hlc,
-    said: Option<Outcome>,
-    /// Since when all is well here.
-    well: Option<Instant>,
-    /// When it is our turn to end the wave, all of the first being well.
-    ends: Option<Instant>,
+    /// What this node has published.
+    outcome: Option<Outcome>,
+    healthy_since: Option<Instant>,
+    /// When it is this node's turn to activate the deploy, while all verdicts are well.
+    activate_at: Option<Instant>,
 }
 
-/// What this node has written of a stack for all.
+impl Trial {
+    const fn new(deployed: Hlc) -> Self {
+        Self { deployed, outcome: None, healthy_since: None, activate_at: None }
+    }
+
+    const fn conclude(&mut self, outcome: Outcome) -> Verdict {
+        self.outcome = Some(outcome);
+        Verdict { deployed: self.deployed, outcome }
+    }
+}
+
+/// A deploy that this node has written for all nodes.
 #[derive(Clone, Copy, Debug)]
-struct End {
-    /// Of which deploy.
+struct Activation {
     deployed: Hlc,
-    /// When, as its records are stamped.
+    /// The stamp of its records.
     written: Hlc,
-    /// Before this a later deploy is not written again.
-    again: Instant,
+    /// A later deploy is not restored before this.
+    retry_at: Instant,
 }
 
-/// The waves of which this node is among the first.
+/// Records that put a deploy in force, to be written in the name of its author.
+pub(crate) struct DeployWrite {
+    pub(crate) asker: Asker,
+    pub(crate) batch: Batch,
+    /// Identifies the deploy.
+    pub(crate) deployed: Hlc,
+}
+
+/// The first waves in which this node takes part.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waves {
-    mine: BTreeMap<StackName, Mine>,
-    /// Those that this node has ended.
-    ended: BTreeMap<StackName, End>,
+    trials: BTreeMap<StackName, Trial>,
+    activations: BTreeMap<StackName, Activation>,
     next: Option<Instant>,
 }
 
 impl Waves {
-    /// True if there are none.
+    /// True if this node is in no first wave.
     pub(crate) fn is_empty(&self) -> bool {
-        self.mine.is_empty()
+        self.trials.is_empty()
     }
 
-    /// When to look again if nothing happens.
-    pub(crate) const fn next(&self) -> Option<Instant> {
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.next
     }
 
-    fn note_end(&mut self, stack: &StackName, end: End) {
-        self.ended.insert(stack.clone(), end);
-        if self.ended.len() > MAX_ENDS {
-            let oldest = self.ended.iter().min_by_key(|(_, end)| end.written).map(|(stack, _)| stack.clone());
-            self.ended.retain(|stack, _| Some(stack) != oldest.as_ref());
+    /// Clears the deadline. The calls that follow set it again.
+    pub(crate) const fn begin_pass(&mut self) {
+        self.next = None;
+    }
+
+    /// The outcome that a node has reported for a wave, this node included.
+    pub(crate) fn outcome(
+        &self,
+        cluster: Snapshot<'_>,
+        stack: &StackName,
+        wave: &Wave,
+        node: NodeId,
+    ) -> Option<Outcome> {
+        if node == cluster.me { self.trials.get(stack)?.outcome } else { cluster.view.verdict(stack, wave, node) }
+    }
+
+    /// The verdict to publish for a wave that was in progress when this agent started.
+    pub(crate) fn judge_at_boot(&mut self, view: &View, stack: &StackName, wave: &Wave) -> Verdict {
+        let outcome = if is_poisoned(view, stack) { Outcome::LeftOut } else { Outcome::Restarted };
+        self.trials.entry(stack.clone()).or_insert(Trial::new(wave.deployed)).conclude(outcome)
+    }
+
+    /// Forgets the waves that are over. Returns the stacks whose verdict must be withdrawn.
+    pub(crate) fn forget_ended(&mut self, cluster: Snapshot<'_>) -> Vec<StackName> {
+        let mut withdrawn = Vec::new();
+        self.trials.retain(|stack, trial| {
+            let wave = cluster.view.wave(stack);
+            let is_on = wave.is_some_and(|wave| wave.deployed == trial.deployed && wave.nodes.contains(&cluster.me));
+            withdrawn.extend((!is_on && trial.outcome.is_some()).then(|| stack.clone()));
+            is_on
+        });
+        withdrawn
+    }
+
+    /// Returns a verdict to publish, if this node has reached a new one.
+    pub(crate) fn judge(
+        &mut self,
+        cluster: Snapshot<'_>,
+        stack: &StackName,
+        wave: &Wave,
+        now: Instant,
+    ) -> Option<Verdict> {
+        let trial = self.trials.entry(stack.clone()).or_insert(Trial::new(wave.deployed));
+        if trial.outcome != Some(Outcome::LeftOut) && is_poisoned(cluster.view, stack) {
+            return Some(trial.conclude(Outcome::LeftOut));
+        }
+        if trial.outcome.is_some() {
+            return None;
+        }
+        let is_acting = cluster.view.acted_wave(stack).is_some();
+        if is_acting && has_refused(cluster, stack) {
+            return Some(trial.conclude(Outcome::Refused));
+        }
+        trial.healthy_since = (is_acting && is_healthy(cluster, stack)).then(|| trial.healthy_since.unwrap_or(now));
+        let passes_at = trial.healthy_since? + wave.wait;
+        if passes_at <= now {
+            return Some(trial.conclude(Outcome::Well));
+        }
+        self.next = earliest(self.next, Some(passes_at));
+        None
+    }
+
+    /// Returns the deploy to write for all, once all verdicts are well and the nodes before this one have not written it.
+    pub(crate) fn activate(
+        &mut self,
+        cluster: Snapshot<'_>,
+        stack: &StackName,
+        wave: &Wave,
+        now: Instant,
+        wall: Wall,
+    ) -> Option<DeployWrite> {
+        let has_passed = wave.nodes.iter().all(|node| {
+            let is_alive = cluster.view.nodes().get(node).is_some_and(|known| known.state == Some(MemberState::Alive));
+            let outcome = self.outcome(cluster, stack, wave, *node);
+            is_alive && (outcome == Some(Outcome::Well) || (planted(Bug::WaveTroubleIgnored) && outcome.is_some()))
+        });
+        let trial = self.trials.get_mut(stack)?;
+        if !has_passed {
+            trial.activate_at = None;
+            return None;
+        }
+        let position = wave.nodes.iter().position(|node| *node == cluster.me).unwrap_or(wave.nodes.len());
+        let delay = STEP.saturating_mul(u32::try_from(position).unwrap_or(u32::MAX));
+        let is_due = *trial.activate_at.get_or_insert(now + delay) <= now;
+        if is_due {
+            trial.activate_at = Some(now + RETRY);
+        }
+        self.next = earliest(self.next, trial.activate_at);
+        let (asker, batch) = is_due.then(|| RolloutEditor::new(cluster).activate(stack, wave, wall))??;
+        Some(DeployWrite { asker, batch, deployed: wave.deployed })
+    }
+
+    /// Records that this node has written a deploy for all, with the stamp `written`.
+    pub(crate) fn record_write(&mut self, stack: &StackName, deployed: Hlc, written: Hlc, now: Instant) {
+        self.activations.insert(stack.clone(), Activation { deployed, written, retry_at: now });
+        if self.activations.len() > MAX_ACTIVATIONS {
+            let oldest = self.activations.iter().min_by_key(|(_, last)| last.written).map(|(stack, _)| stack.clone());
+            self.activations.retain(|stack, _| Some(stack) != oldest.as_ref());
+        }
+    }
+
+    /// The stacks that this node has activated, and whose manifest has a concurrent value.
+    pub(crate) fn contested(&self, cluster: Snapshot<'_>) -> Vec<StackName> {
+        let is_contested = |stack: &&StackName| cluster.gossip.state().siblings(&RecordId::stack(stack)).len() > 1;
+        self.activations.keys().filter(is_contested).cloned().collect()
+    }
+
+    /// Returns a later deploy from the other side of a partition that must be written again. This node's activation
+    /// has newer stamps, and would otherwise win service by service.
+    pub(crate) fn restore_later(
+        &mut self,
+        cluster: Snapshot<'_>,
+        stack: &StackName,
+        now: Instant,
+        wall: Wall,
+    ) -> Option<DeployWrite> {
+        let last = self.activations.get(stack)?;
+        if last.retry_at > now {
+            self.next = earliest(self.next, Some(last.retry_at));
+            return None;
+        }
+        let (asker, batch) = RolloutEditor::new(cluster).later_deploy(stack, (last.deployed, last.written), wall)?;
+        // People settle a deploy that has fields unknown to this version.
+        cluster.may_edit(&batch).ok()?;
+        Some(DeployWrite { asker, batch, deployed: cluster.manifest(stack).deployed })
+    }
+
+    /// Records that the write of [`Self::restore_later`] was refused.
+    pub(crate) fn postpone_restore(&mut self, stack: &StackName, now: Instant) {
+        if let Some(last) = self.activations.get_mut(stack) {
+            last.retry_at = now + RETRY;
+            self.next = earliest(self.next, Some(last.retry_at));
         }
     }
 }
 
-impl Node {
-    /// The batch that stages a deploy, or none if its first wave would be everybody.
-    pub(crate) fn staging(
-        &self,
-        stack: &StackName,
-        services: &BTreeMap<ServiceName, Service>,
-        policies: &BTreeMap<ServiceName, RolloutPolicy>,
-        asked: Asked,
-        manifest: &StackManifest,
-    ) -> Result<Option<Batch>, Reply> {
-        let candidates = self.view.candidates();
-        let first = asked.first.of(candidates.len());
-        if first >= candidates.len() {
-            return Ok(None);
-        }
-        if first > MAX_FIRST {
-            return Err(StackProblem::WaveTooLarge { nodes: first, limit: MAX_FIRST }.into());
-        }
-        let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
-        let mut batch: Batch = services
-            .iter()
-            .map(|(name, service)| (RecordId::staged(&key(name)), Some(codec::encode(service))))
-            .collect();
-        let dropped = self.view.staged(stack).filter(|staged| !services.contains_key(&staged.service));
-        batch.extend(dropped.map(|staged| (RecordId::staged(staged), None)));
-        let nodes = self.first_nodes(stack, services, manifest.deployed, first, &candidates);
-        let wave = Wave {
-            deployed: manifest.deployed,
-            services: manifest.services.clone(),
-            nodes,
-            wait: asked.wait,
-            policies: policies.clone(),
-        };
-        batch.push((RecordId::wave(stack), Some(codec::encode(&wave))));
-        Ok(Some(batch))
-    }
+/// The waves in progress that have this node among their first nodes.
+pub(crate) fn own_waves(cluster: Snapshot<'_>) -> Vec<(StackName, Wave)> {
+    let own = cluster.view.waves().filter(|(_, wave)| wave.nodes.contains(&cluster.me));
+    own.map(|(stack, wave)| (stack.clone(), wave.clone())).collect()
+}
 
-    /// Who acts first: nodes that run something of the stack before those that could, and these before the rest; among equals
-    /// by a hash of the deploy, so that it is not always the same ones that take the risk.
-    fn first_nodes(
-        &self,
-        stack: &StackName,
-        services: &BTreeMap<ServiceName, Service>,
-        deployed: Hlc,
-        first: usize,
-        candidates: &[Candidate<'_>],
-    ) -> Vec<NodeId> {
-        let seed = mix(hash64(stack.as_str().as_bytes()), deployed.0);
-        let could = |candidate: &Candidate<'_>| {
-            services.iter().any(|(name, service)| {
-                let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-                let replica = ReplicaKey { service: key, slot: Slot::Number(1) };
-                let waiting = Waiting { replica: &replica, spec: &service.spec, refused_by: &[] };
-                placement::misfit(&waiting, candidate).is_none()
-            })
-        };
-        let mut ranked: Vec<_> = candidates
-            .iter()
-            .map(|candidate| {
-                let runs = candidate.services.iter().any(|(key, count)| key.stack == *stack && *count > 0);
-                let order = if runs { 0 } else { 2 - u8::from(could(candidate)) };
-                (order, mix(seed, candidate.hash), candidate.node)
-            })
-            .collect();
-        ranked.sort_unstable();
-        ranked.into_iter().take(first).map(|(.., node)| node).collect()
+/// Adjusts this node's position on a replica's ladder during a first wave. It lets other nodes go first for replicas
+/// that they want too. Of a new service it tries only the first replica.
+pub(crate) fn ladder_position(
+    cluster: Snapshot<'_>,
+    replica: &ReplicaKey,
+    force: &InForce,
+    position: Option<usize>,
+) -> Option<usize> {
+    let Snapshot { me, view, .. } = cluster;
+    let Some(wave) = view.acted_wave(&replica.service.stack).filter(|wave| wave.nodes.contains(&me)) else {
+        return position;
+    };
+    if view.was_wanted(replica) {
+        return position.map(|position| position + placement::K);
     }
-
-    /// The wave of a stack that is on once all that was written here is on disk.
-    pub(crate) fn upcoming_wave(&self, stack: &StackName) -> Option<Wave> {
-        let in_force = self.manifest(stack).deployed;
-        let held = self.gossip.state().upcoming(&RecordId::wave(stack));
-        let newest = held.iter().filter_map(Record::read_as::<Wave>).max_by_key(|wave| wave.deployed);
-        newest.filter(|wave| wave.deployed > in_force)
-    }
-
-    /// What takes a stack's staged deploy away, on disk already or not.
-    pub(crate) fn unstaging(&self, stack: &StackName) -> Batch {
-        let mut staged: BTreeSet<RecordId> = self.view.staged(stack).map(RecordId::staged).collect();
-        let held = self.gossip.state().upcoming(&RecordId::wave(stack));
-        for record in held.iter().filter(|record| record.payload().is_some()) {
-            staged.extend(record.read_as::<Wave>().iter().flat_map(|wave| names(stack, wave)));
-            staged.insert(RecordId::wave(stack));
+    match replica.slot {
+        Slot::Node(_) => position,
+        Slot::Number(1) => {
+            let waiting = Waiting { replica, spec: &force.service.spec, refused_by: &[] };
+            let nodes = view.candidates();
+            let mine = nodes.iter().find(|candidate| candidate.node == me);
+            let has_data = view.data_elsewhere(replica, waiting.spec, me).is_none();
+            mine.filter(|mine| has_data && placement::misfit(&waiting, &mine.without_learnt()).is_none())?;
+            wave.nodes.iter().position(|node| *node == me)
         }
-        staged.into_iter().map(|id| (id, None)).collect()
-    }
-
-    /// The agent has begun while waves are on in which this node is among the first: so it was started again.
-    pub(crate) fn begin_waves(&mut self) {
-        let me = self.me;
-        let on: Vec<(StackName, Hlc)> = self
-            .view
-            .waves()
-            .filter(|(_, wave)| wave.nodes.contains(&me))
-            .map(|(stack, wave)| (stack.clone(), wave.deployed))
-            .collect();
-        for (stack, deployed) in on {
-            self.waves.mine.insert(stack.clone(), Mine { deployed, said: None, well: None, ends: None });
-            let outcome = if self.leaves_out_of(&stack) { Outcome::LeftOut } else { Outcome::Restarted };
-            self.say_of_wave(&stack, outcome);
-        }
-    }
-
-    /// True if something of a stack is left out here.
-    fn leaves_out_of(&self, stack: &StackName) -> bool {
-        let of_stack = |id: &RecordId| {
-            *id == RecordId::wave(stack)
-                || self.view.wave(stack).is_some_and(|wave| names(stack, wave).any(|n| n == *id))
-        };
-        self.view.left_out().any(of_stack)
-    }
-
-    fn say_of_wave(&mut self, stack: &StackName, outcome: Outcome) {
-        let Some(mine) = self.waves.mine.get_mut(stack) else { return };
-        mine.said = Some(outcome);
-        let verdict = Verdict { deployed: mine.deployed, outcome };
-        self.owned.staged.insert(RecordId::verdict(self.me, stack), Some(codec::encode(&verdict)));
-        self.log.node(self.me, DesiredEvent::WaveReported { stack: stack.clone(), outcome });
-    }
-
-    /// A stack's wave began, ended, or somebody said something of it.
-    pub(crate) fn on_wave(&mut self, stack: &StackName, by: Option<NodeId>) {
-        let Some(wave) = self.view.wave(stack) else { return };
-        let Some(node) = by else {
-            return self.log.node(self.me, DesiredEvent::WaveStarted { stack: stack.clone(), nodes: wave.nodes.len() });
-        };
-        if let Some(outcome) = self.view.verdict(stack, wave, node).filter(|outcome| *outcome != Outcome::Well) {
-            self.log.node(node, DesiredEvent::WaveFailed { stack: stack.clone(), outcome });
-        }
-    }
-
-    /// Looks after the waves of which this node is among the first.
-    pub(crate) fn tend_waves(&mut self, now: Instant, wall: Wall) {
-        self.waves.next = None;
-        if !self.start.is_adopted() || self.failed || self.left {
-            return;
-        }
-        self.forget_waves();
-        let me = self.me;
-        let on: Vec<(StackName, Wave)> = self
-            .view
-            .waves()
-            .filter(|(_, wave)| wave.nodes.contains(&me))
-            .map(|(stack, wave)| (stack.clone(), wave.clone()))
-            .collect();
-        for (stack, wave) in on {
-            let deployed = wave.deployed;
-            let new = Mine { deployed, said: None, well: None, ends: None };
-            let said = self.waves.mine.entry(stack.clone()).or_insert(new).said;
-            if said != Some(Outcome::LeftOut) && self.leaves_out_of(&stack) {
-                self.say_of_wave(&stack, Outcome::LeftOut);
-            } else if said.is_none() && self.refused_of(&stack) {
-                self.say_of_wave(&stack, Outcome::Refused);
-            } else if said.is_none() {
-                self.watch_wave(&stack, &wave, now);
-            }
-            self.end_wave(&stack, &wave, now, wall);
-        }
-        self.yield_to_later(now, wall);
-    }
-
-    /// What is over is said no longer.
-    fn forget_waves(&mut self) {
-        let (view, me) = (&self.view, self.me);
-        let is_on = |stack: &StackName, mine: &Mine| {
-            view.wave(stack).is_some_and(|wave| wave.deployed == mine.deployed && wave.nodes.contains(&me))
-        };
-        let over: Vec<StackName> = self
-            .waves
-            .mine
-            .iter()
-            .filter(|(stack, mine)| !is_on(stack, mine))
-            .map(|(stack, _)| stack.clone())
-            .collect();
-        for stack in over {
-            if self.waves.mine.remove(&stack).is_some_and(|mine| mine.said.is_some()) {
-                self.owned.staged.insert(RecordId::verdict(me, &stack), None);
-            }
-        }
-    }
-
-    /// Is all well here, and has it been for long enough?
-    fn watch_wave(&mut self, stack: &StackName, wave: &Wave, now: Instant) {
-        let is_well = self.view.acted_wave(stack).is_some() && self.runs_well(stack);
-        let Some(mine) = self.waves.mine.get_mut(stack) else { return };
-        mine.well = if is_well { mine.well.or(Some(now)) } else { None };
-        let Some(at) = mine.well.map(|since| since + wave.wait) else { return };
-        if at <= now {
-            self.say_of_wave(stack, Outcome::Well);
-        } else {
-            self.waves.next = earliest(self.waves.next, Some(at));
-        }
-    }
-
-    /// True if this node gave a replica of a stack up as it should be now.
-    fn refused_of(&self, stack: &StackName) -> bool {
-        let of_stack = self.owned.refusals.iter().filter(|(replica, _)| replica.service.stack == *stack);
-        let is_current =
-            |replica: &ReplicaKey, revision| self.view.wanted(replica).is_some_and(|f| f.revision == revision);
-        self.view.acted_wave(stack).is_some()
-            && of_stack.into_iter().any(|(replica, refusal)| is_current(replica, refusal.revision))
-    }
-
-    /// All that this node runs of a stack is at the wanted revision and ready.
-    fn runs_well(&self, stack: &StackName) -> bool {
-        let is_ready = |record: &dunlin_gossip::model::Allocation| {
-            let force = self.view.wanted(&record.replica);
-            force.is_some_and(|force| force.revision == record.revision)
-                && (record.ready || record.phase == Phase::Exited)
-        };
-        let own = self.owned.map.values().map(|own| &own.record);
-        own.filter(|record| record.replica.service.stack == *stack).all(is_ready)
-    }
-
-    /// What a node says of a wave, this one included.
-    pub(crate) fn wave_outcome(&self, stack: &StackName, wave: &Wave, node: NodeId) -> Option<Outcome> {
-        if node == self.me {
-            return self.waves.mine.get(stack).and_then(|mine| mine.said);
-        }
-        self.view.verdict(stack, wave, node)
-    }
-
-    /// Writes the deploy for all, once all of the first are well, and those before us in their order have not.
-    fn end_wave(&mut self, stack: &StackName, wave: &Wave, now: Instant, wall: Wall) {
-        let is_well = |node: &NodeId| {
-            let is_there = self.view.nodes().get(node).is_some_and(|known| known.state == Some(MemberState::Alive));
-            let said = self.wave_outcome(stack, wave, *node);
-            let is_well = said == Some(Outcome::Well) || (planted(Bug::WaveTroubleIgnored) && said.is_some());
-            is_well && is_there
-        };
-        let go = wave.nodes.iter().all(is_well);
-        let place = wave.nodes.iter().position(|node| *node == self.me).unwrap_or(wave.nodes.len());
-        let Some(mine) = self.waves.mine.get_mut(stack) else { return };
-        if !go {
-            mine.ends = None;
-            return;
-        }
-        let turn = STEP.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX));
-        let at = *mine.ends.get_or_insert(now + turn);
-        if at <= now {
-            mine.ends = Some(now + AGAIN);
-            self.write_for_all(stack, wave, now, wall);
-        }
-        let ends = self.waves.mine.get(stack).and_then(|mine| mine.ends);
-        self.waves.next = earliest(self.waves.next, ends);
-    }
-
-    fn write_for_all(&mut self, stack: &StackName, wave: &Wave, now: Instant, wall: Wall) {
-        // What takes its place can be on its way to disk, and must not be undone.
-        if self.upcoming_wave(stack).is_none_or(|upcoming| upcoming.deployed != wave.deployed) {
-            return;
-        }
-        let state = self.gossip.state();
-        let stamp = self.stamp(wall);
-        let mut batch = Batch::new();
-        let mut targets = BTreeMap::new();
-        for service in wave.services.keys() {
-            let key = ServiceKey { stack: stack.clone(), service: service.clone() };
-            let Some(staged) = state.value(&RecordId::staged(&key)).and_then(Record::payload) else { return };
-            targets.insert(service.clone(), self.target(&key, staged));
-            batch.push((RecordId::service(&key), Some(staged.to_vec())));
-        }
-        let dropped = self.view.held(stack).filter(|(key, ..)| !wave.services.contains_key(&key.service));
-        batch.extend(dropped.map(|(key, ..)| (RecordId::service(key), None)));
-        let services = wave.services.keys().map(|name| (name.clone(), stamp)).collect();
-        let ordered = self.begin_rollouts(stack, &targets, &wave.policies, stamp);
-        batch.extend(ordered.batch);
-        let rollouts = ordered.rollouts;
-        let manifest = StackManifest { deployed: wave.deployed, services, rollouts };
-        batch.push((RecordId::stack(stack), Some(codec::encode(&manifest))));
-        batch.extend(self.unstaging(stack));
-        let asker = state.value(&RecordId::wave(stack)).map(Record::asker).unwrap_or_default();
-        let asker = Asker::new(asker);
-        let event = match self.gossip.write(now, wall, &asker, batch, &mut self.gouts) {
-            Ok((written, _)) => {
-                self.waves.note_end(stack, End { deployed: wave.deployed, written, again: now });
-                DesiredEvent::WavePassed { stack: stack.clone() }
-            }
-            Err(error) => DesiredEvent::WaveDelayed { stack: stack.clone(), error },
-        };
-        self.log.node(self.me, event);
-    }
-
-    /// A deploy that was made later, on the other side of a cut, stays in force: over what it wrote of each service the
-    /// end of the wave would stand, which was written after it.
-    fn yield_to_later(&mut self, now: Instant, wall: Wall) {
-        let state = self.gossip.state();
-        let is_contested = |stack: &StackName| state.siblings(&RecordId::stack(stack)).len() > 1;
-        let ends = self.waves.ended.iter().filter(|(stack, _)| is_contested(stack));
-        let ends: Vec<(StackName, End)> = ends.map(|(stack, end)| (stack.clone(), *end)).collect();
-        for (stack, end) in ends {
-            if end.again > now {
-                self.waves.next = earliest(self.waves.next, Some(end.again));
-                continue;
-            }
-            let later = self.later_deploy(&stack, (end.deployed, end.written), wall);
-            // What has fields that are not known here is for people to settle.
-            let Some((asker, batch)) = later.filter(|(_, batch)| self.may_edit(batch).is_ok()) else { continue };
-            let deployed = self.manifest(&stack).deployed;
-            let end = match self.gossip.write(now, wall, &asker, batch, &mut self.gouts) {
-                Ok((written, _)) => End { deployed, written, again: now },
-                Err(_) => End { again: now + AGAIN, ..end },
-            };
-            if end.again > now {
-                self.waves.next = earliest(self.waves.next, Some(end.again));
-            } else {
-                self.log.node(self.me, DesiredEvent::WaveSuperseded { stack: stack.clone() });
-            }
-            self.waves.ended.insert(stack, end);
-        }
-    }
-
-    /// When a node of the first wave may claim a replica of the stack, in place of its place on the ladder: what others may
-    /// claim as well it leaves to them at first; of what nobody else wants yet, the first replica alone is tried.
-    pub(crate) fn wave_place(&self, replica: &ReplicaKey, force: &InForce, position: Option<usize>) -> Option<usize> {
-        let acted = self.view.acted_wave(&replica.service.stack);
-        let Some(wave) = acted.filter(|wave| wave.nodes.contains(&self.me)) else { return position };
-        if self.view.was_wanted(replica) {
-            return position.map(|position| position + placement::K);
-        }
-        match replica.slot {
-            Slot::Node(_) => position,
-            Slot::Number(1) => {
-                let waiting = Waiting { replica, spec: &force.service.spec, refused_by: &[] };
-                let nodes = self.view.candidates();
-                let mine = nodes.iter().find(|candidate| candidate.node == self.me);
-                let has_data = self.view.data_elsewhere(replica, waiting.spec, self.me).is_none();
-                mine.filter(|mine| has_data && placement::misfit(&waiting, &mine.without_learnt()).is_none())?;
-                wave.nodes.iter().position(|node| *node == self.me)
-            }
-            Slot::Number(_) | Slot::Run(..) => None,
-        }
+        Slot::Number(_) | Slot::Run(..) => None,
     }
 }
 
-/// The staged registers that a wave names.
-fn names<'a>(stack: &'a StackName, wave: &'a Wave) -> impl Iterator<Item = RecordId> + 'a {
-    let key = |service: &ServiceName| ServiceKey { stack: stack.clone(), service: service.clone() };
-    wave.services.keys().map(move |service| RecordId::staged(&key(service)))
+/// True if this node skips a record of a stack's wave because it panicked over it.
+fn is_poisoned(view: &View, stack: &StackName) -> bool {
+    view.left_out().any(|id| {
+        *id == RecordId::wave(stack)
+            || view.wave(stack).is_some_and(|wave| staged_registers(stack, wave).any(|staged| staged == *id))
+    })
+}
+
+/// True if this node has refused a replica of a stack at the wanted revision.
+fn has_refused(cluster: Snapshot<'_>, stack: &StackName) -> bool {
+    let mut refusals = cluster.owned.refusals.iter().filter(|(replica, _)| replica.service.stack == *stack);
+    refusals
+        .any(|(replica, refusal)| cluster.view.wanted(replica).is_some_and(|force| force.revision == refusal.revision))
+}
+
+/// True if all own allocations of a stack are at the wanted revision, and are ready or have succeeded.
+fn is_healthy(cluster: Snapshot<'_>, stack: &StackName) -> bool {
+    let is_ready = |record: &Allocation| {
+        let force = cluster.view.wanted(&record.replica);
+        force.is_some_and(|force| force.revision == record.revision) && (record.ready || record.phase == Phase::Exited)
+    };
+    let own = cluster.owned.map.values().map(|own| &own.record);
+    own.filter(|record| record.replica.service.stack == *stack).all(is_ready)
 }

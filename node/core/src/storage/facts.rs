@@ -216,3 +216,14 @@ pub(super) fn binds(service: &Service) -> impl Iterator<Item = (String, &HostPat
         MountSource::Volume(_) | MountSource::Memory { .. } => None,
     })
 }
+
+/// A volume or folder that one node has already.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FoundHome {
+    /// Its name.
+    pub volume: VolumeName,
+    /// The node that has it.
+    pub node: NodeId,
+    /// The stack that `dunlin rm --volumes` removes it with; none for an external volume.
+    pub stack: Option<StackName>,
+}

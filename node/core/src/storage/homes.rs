@@ -1,304 +1,210 @@
-//! The homes of volumes: written down with the first claim that needs one, before anything starts; given up where
-//! nothing ever did.
+//! Decides which node is the home of a volume: the node that has its data.
 //!
-//! A home is one register that any node may write, so nodes that do not hear each other can each take it. One of them
-//! is in force once they do, by the same rule for all: where there is data, and was first. The other stops what it has.
-//! What it wrote stays in its engine, where people find it.
+//! The first claim that needs a volume writes its home, before anything starts. The home is *vacant* until the first
+//! replica that mounts it runs; then it is written again. A vacant home is released when its claims end or its node goes down.
 //!
-//! A home is written once more when the first thing starts that mounts the volume. Until then nobody waits for its node
-//! if that goes down: others take the home away. If it was only cut off, what it writes by then stands beside theirs.
+//! Any node may write a home, so both sides of a partition can. Afterwards all nodes choose the same one: the home that
+//! had data first. The other node stops its replicas. Its data stays in its engine, where people can find it.
 //!
-//! From then on nothing starts without that data: not elsewhere, though its node was removed, and not there, if its
-//! engine lacks it by then. People say where it is now, or that it is given up.
+//! Once a home has data, nothing starts without that data, even if the node was removed or its engine has lost the volume.
+//! Only an operator moves such a home or gives it up.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::model::{
-    AllocId, Allocation, Home, Mount, MountSource, Phase, ReplicaKey, ServiceKey, ServiceSpec, StackName, VolumeName,
-};
-use dunlin_gossip::time::{Instant, Wall};
+use dunlin_gossip::model::{AllocId, Allocation, Home, Mount, MountSource, ReplicaKey, ServiceSpec, VolumeName};
+use dunlin_gossip::time::Wall;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
 use crate::allocation::Own;
-use crate::contract::{Adopted, DesiredEvent, Problem, Reply, VolumeProblem};
-use crate::engine::Node;
+use crate::contract::Adopted;
 use crate::placement;
-use crate::requests::{Batch, listed};
+use crate::snapshot::{Batch, Snapshot};
+use crate::view::View;
 
-impl Node {
-    /// Makes this node the home of what a replica mounts and that has none. False if its data is elsewhere, or that cannot be
-    /// written down now.
-    pub(crate) fn house(&mut self, replica: &ReplicaKey, spec: &ServiceSpec, now: Instant, wall: Wall) -> bool {
-        let new = placement::data(replica, spec).filter(|volume| !self.view.volumes().contains_key(volume));
-        let new: BTreeSet<VolumeName> = new.collect();
-        if new.is_empty() {
-            return self.view.data_elsewhere(replica, spec, self.me).is_none();
-        }
-        // What was forgotten while it was in use has its data here all the same. What has ended by now proves nothing:
-        // that data was given up, and may be gone.
-        let has_run = |own: &&Own| own.record.holds_room() && own.record.endpoint.is_some();
-        let is_vacant = |volume: &VolumeName| !self.owned.map.values().filter(has_run).any(|own| own.uses(volume));
-        let vacant: BTreeSet<VolumeName> = new.iter().filter(|volume| is_vacant(volume)).cloned().collect();
-        let (since, name) = (self.home_since(wall), Some(self.config.header.name.clone()));
-        let home = |volume: &VolumeName| {
-            let home = spec.home(&replica.service.stack, volume, since, self.me);
-            Home { vacant: vacant.contains(volume), name: name.clone(), ..home }
-        };
-        let homes = new.iter().map(|volume| (volume.clone(), Some(home(volume)))).collect();
-        if self.view.homes().elsewhere((replica, spec), self.me).is_some() || !self.settle(homes, now, wall) {
-            return false;
-        }
-        self.owned.vacant.extend(vacant);
-        true
-    }
+/// Tracks the vacant homes on this node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct VolumeHomes {
+    /// Volumes with their home here on which no replica has run yet.
+    vacant: BTreeSet<VolumeName>,
+    /// Volumes on which a replica has run, while their record still says vacant.
+    occupied: BTreeSet<VolumeName>,
+}
 
-    /// An allocation runs: there is data.
-    pub(crate) fn moved_in(&mut self, id: AllocId) {
-        let Some(own) = self.owned.map.get(&id) else { return };
-        let Some(spec) = own.spec() else { return };
-        for volume in placement::data(&own.record.replica, spec) {
-            self.owned.vacant.remove(&volume);
-            if self.vacant_home(&volume).is_some() {
-                self.owned.occupied.insert(volume);
-            }
-        }
-    }
+/// Homes to write. The engine passes the update to [`VolumeHomes::commit`] if the write is accepted.
+pub(crate) struct HomeUpdate {
+    /// The new home of each volume, or none to delete it.
+    pub(crate) homes: Vec<(VolumeName, Option<Home>)>,
+    purpose: Purpose,
+}
 
-    /// The volumes of a replica that have been in use here: their data is to be here when it starts.
-    pub(crate) fn data_here(&self, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<VolumeName> {
-        let homes = self.view.volumes();
-        let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == self.me && !home.vacant);
-        placement::data(replica, spec).filter(is_here).collect()
-    }
+enum Purpose {
+    Claim { vacant: BTreeSet<VolumeName> },
+    FirstUse,
+    Release(BTreeSet<VolumeName>),
+}
 
-    /// The home of a volume, if it is here and written down as that of nothing that has started.
-    fn vacant_home(&self, volume: &VolumeName) -> Option<&Home> {
-        self.view.volumes().get(volume).filter(|home| home.node == self.me && home.vacant)
-    }
-
-    /// Since when a home is one that is written now. By a clock that is ahead it would seem to be younger than it is.
-    fn home_since(&self, wall: Wall) -> Hlc {
-        self.stamp(wall.min(self.gossip.median_wall(wall)))
-    }
-
-    /// Writes down that there is data here by now, and since when: of two homes the one that had it first is in force.
-    pub(crate) fn tell_moved_in(&mut self, now: Instant, wall: Wall) {
-        if self.owned.occupied.is_empty() || self.failed {
-            return;
-        }
-        let since = self.home_since(wall);
-        let occupied = |home: &Home| Home { since, vacant: false, ..home.clone() };
-        let here = self.owned.occupied.iter().filter_map(|volume| Some((volume, self.vacant_home(volume)?)));
-        let homes: Vec<_> = here.map(|(volume, home)| (volume.clone(), Some(occupied(home)))).collect();
-        if homes.is_empty() || self.settle(homes, now, wall) {
-            self.owned.occupied.clear();
-        }
-    }
-
-    /// Where the boot before took a home for what had not started yet is no data, unless that did start, and there was
-    /// no time to write it down.
-    pub(crate) fn recall_vacant(&mut self, claims: &BTreeMap<AllocId, Allocation>, found: &BTreeMap<AllocId, Adopted>) {
-        let uses = |alloc: &Allocation, volume: &VolumeName| {
-            let service = self.view.at_revision(&alloc.replica.service, alloc.revision);
-            service.is_some_and(|service| placement::data(&alloc.replica, &service.spec).any(|other| other == *volume))
-        };
-        let is_occupied = |volume: &VolumeName| {
-            // What had ended by then was before this home, or has said so.
-            let mut ran = claims.iter().filter(|(_, alloc)| alloc.holds_room());
-            ran.any(|(id, alloc)| (alloc.endpoint.is_some() || found.contains_key(id)) && uses(alloc, volume))
-        };
-        let homes = self.view.volumes().keys().filter(|volume| self.vacant_home(volume).is_some());
-        let (occupied, vacant) = homes.cloned().partition(is_occupied);
-        (self.owned.occupied, self.owned.vacant) = (occupied, vacant);
-    }
-
-    /// What was to be here for allocations of which none ever ran, and of which none is left, can be anywhere. Nor has
-    /// anybody to choose between such a home and the one that has the data.
-    pub(crate) fn move_out(&mut self, now: Instant, wall: Wall) {
-        if self.owned.vacant.is_empty() || self.failed {
-            return;
-        }
-        let is_wanted =
-            |volume: &VolumeName| self.owned.map.values().any(|own| own.record.phase.is_live() && own.uses(volume));
-        let (mut over, mut homes) = (BTreeSet::new(), Vec::new());
-        for volume in self.owned.vacant.iter().filter(|volume| !is_wanted(volume)) {
-            let (own, others): (Vec<Home>, Vec<Home>) =
-                self.homes_of(volume).into_iter().partition(|home| home.node == self.me);
-            let rest = others.iter().min();
-            let is_in_force = own.iter().any(|own| rest.is_none_or(|rest| own < rest));
-            // One write takes the place of all: of several others that have data none is to be lost.
-            let is_outdone = others.len() == 1 && rest.is_some_and(|home| !home.vacant);
-            if own.is_empty() || is_in_force || is_outdone {
-                over.insert(volume.clone());
-                homes.extend((!own.is_empty()).then(|| (volume.clone(), rest.cloned())));
-            }
-        }
-        if homes.is_empty() || self.settle(homes, now, wall) {
-            self.owned.vacant.retain(|volume| !over.contains(volume));
-        }
-    }
-
-    /// All homes of a volume once what is written is on disk: two sides of a cut can each have made one, with data.
-    fn homes_of(&self, volume: &VolumeName) -> Vec<Home> {
-        let held = self.gossip.state().upcoming(&RecordId::volume(volume));
-        held.iter().filter_map(Record::read_as).collect()
-    }
-
-    /// What becomes of volumes whose home means nothing any more: its node went before anything had started. That data
-    /// does not come back is for people to say, also where the other side of a cut made some as well: that may be old.
-    pub(crate) fn old_homes(&self) -> Batch {
-        let is_gone = |node: NodeId| !self.view.stands(node) || self.gossip.roster().is_removed(node);
-        let is_void = |volume: &VolumeName, home: &Home| is_gone(home.node) && self.is_unused_home(volume, home);
-        let over = self.view.volumes().iter().filter(|(volume, home)| is_void(volume, home));
-        let rest = |volume: &VolumeName| self.homes_of(volume).into_iter().filter(|home| !is_void(volume, home)).min();
-        over.map(|(volume, _)| (RecordId::volume(volume), rest(volume).map(|home| codec::encode(&home)))).collect()
-    }
-
-    /// True if nothing has started at a home. Its node may have gone before it could say so there: its claims may tell.
-    fn is_unused_home(&self, volume: &VolumeName, home: &Home) -> bool {
-        let mut claims = self.view.mounting(volume).flat_map(|service| self.view.of_service(service));
-        home.vacant && !claims.any(|(node, _, alloc)| node == home.node && alloc.endpoint.is_some())
-    }
-
-    /// A node may have gone: homes that it took for what had not started yet go with it. So do those of others that
-    /// went before, where it was this node that would have taken them away.
-    pub(crate) fn look_at_homes(&mut self, node: NodeId, now: Instant) {
-        let is_void = |home: &Home| home.vacant && !self.view.stands(home.node);
-        if !self.view.stands(node) && self.view.volumes().values().any(is_void) {
-            self.look_at_orders(now);
-        }
-    }
-
-    /// What has to be gone before a new claim starts: what it gets the room of, and what an older one on the same
-    /// replica was waiting for. Where that has data, also what else of it still ends here: no two processes may write
-    /// the same.
-    pub(crate) fn waits_for(&self, replica: &ReplicaKey, spec: &ServiceSpec, after: &[AllocId]) -> BTreeSet<AllocId> {
-        let replaced = after.iter().filter_map(|id| self.owned.map.get(id));
-        let before = replaced.filter(|own| own.record.replica == *replica).flat_map(|own| own.after.iter().copied());
-        let own = if keeps_data(replica, spec) { self.own_of(replica) } else { Vec::new() };
-        let is_ending = |id: &AllocId| self.owned.map.get(id).is_some_and(|own| own.record.phase == Phase::Stopping);
-        let all = after.iter().copied().chain(before).chain(own.into_iter().filter(is_ending));
-        all.filter(|id| self.owned.map.contains_key(id)).collect()
-    }
-
-    /// Writes where volumes have their home from now on, if anywhere. False if that cannot be done now.
-    fn settle(&mut self, homes: Vec<(VolumeName, Option<Home>)>, now: Instant, wall: Wall) -> bool {
-        let value = |home: &Option<Home>| home.as_ref().map(codec::encode);
-        let batch = homes.iter().map(|(volume, home)| (RecordId::volume(volume), value(home))).collect();
-        if self.gossip.tell(now, wall, batch, &mut self.gouts).is_err() {
-            return false;
-        }
-        for (volume, home) in homes {
-            if self.view.set_home(&volume, home) {
-                self.tell_home(&volume);
-            }
-        }
-        true
-    }
-
-    /// Somebody else wrote where a volume has its home; `had_data` if it had one with data before.
-    pub(crate) fn on_volume(&mut self, volume: &VolumeName, had_data: bool, now: Instant, wall: Wall) {
-        self.tell_home(volume);
-        if let Some(home) = self.view.volumes().get(volume).map(|home| home.node) {
-            self.look_at_homes(home, now);
-        }
-        let mounting: BTreeSet<ServiceKey> = self.view.mounting(volume).cloned().collect();
-        let peers: BTreeSet<ServiceKey> = mounting.iter().flat_map(|user| self.view.single_peers(user)).collect();
-        self.mark_own(|replica| mounting.contains(&replica.service) || peers.contains(&replica.service));
-        if had_data {
-            // What did not start here for want of that data may do so by now.
-            self.lift_failed_starts(now, |replica, _| mounting.contains(&replica.service));
-        }
-        self.schedule.sweep_claimed(now);
-        // Forgotten while a replica came here that mounts it: its data is here all the same.
-        let mut users = self.owned.map.values().filter(|own| own.record.phase.is_live() && own.uses(volume));
-        let user = users.next().map(|own| (own.record.replica.clone(), own.service.clone()));
-        if let Some((replica, Some(service))) = user.filter(|_| !self.view.volumes().contains_key(volume)) {
-            self.house(&replica, &service.spec, now, wall);
-        }
-    }
-
-    fn tell_home(&mut self, volume: &VolumeName) {
-        let (node, event) = self.view.volumes().get(volume).map_or_else(
-            || (self.me, DesiredEvent::VolumeUnbound { volume: volume.clone() }),
-            |home| (home.node, DesiredEvent::VolumeBound { volume: volume.clone() }),
-        );
-        self.log.node(node, event);
-    }
-
-    /// The node that has the data of a volume that no service mounts.
-    ///
-    /// # Errors
-    /// One does, or there is no such volume.
-    pub fn unused(&self, volume: &VolumeName) -> Result<NodeId, Problem> {
-        match self.view.mounting(volume).next() {
-            Some(service) => {
-                Err(VolumeProblem::RemovesUsed { volume: volume.clone(), service: service.clone() }.into())
-            }
-            None => self.home_known(volume).map(|home| home.node),
-        }
-    }
-
-    fn home_known(&self, volume: &VolumeName) -> Result<&Home, Problem> {
-        self.view.volumes().get(volume).ok_or_else(|| VolumeProblem::NoSuchVolume { volume: volume.clone() }.into())
-    }
-
-    /// The batch that says which node has a volume's data by now, or that nobody has. Refused while something runs with
-    /// it; what waits for it is why people say so. A volume without a home gets its first, for `stack`.
-    pub(crate) fn housing(
-        &self,
-        volume: &VolumeName,
-        to: Option<NodeId>,
-        stack: Option<StackName>,
-        wall: Wall,
-    ) -> Result<Batch, Reply> {
-        let before = match self.home_known(volume) {
-            Err(unknown) if to.is_none() => return Err(Reply::Problem(unknown)),
-            before => before.ok(),
-        };
-        if !volume.is_valid() {
-            return Err(VolumeProblem::InvalidName { volume: volume.clone() }.into());
-        }
-        if let Some(before) = before.filter(|before| self.view.stands(before.node)) {
-            let has_it = |service: &&ServiceKey| {
-                let mut there = self.view.of_service(service).filter(|(node, ..)| *node == before.node);
-                there.any(|(_, _, alloc)| alloc.holds_room() && alloc.endpoint.is_some())
-            };
-            if let Some(service) = self.view.mounting(volume).find(has_it) {
-                return Err(VolumeProblem::MovesUsed { volume: volume.clone(), service: service.clone() }.into());
-            }
-        }
-        let stack = before.map_or(stack, |before| before.stack.clone());
-        let home = |node: NodeId| -> Result<Vec<u8>, Reply> {
-            let admitted = self.belonging(node)?;
-            let header = self.view.nodes().get(&node).and_then(|known| known.header.as_ref());
-            let name = Some(header.map_or(admitted.name, |header| header.name.clone()));
-            let (since, stack) = (self.home_since(wall), stack.clone());
-            Ok(codec::encode(&Home { since, node, stack, vacant: false, name }))
-        };
-        Ok(Vec::from([(RecordId::volume(volume), to.map(home).transpose()?)]))
-    }
-
-    /// What people should know whose volumes are on a node that goes for good.
-    pub(crate) fn lost_with(&self, node: NodeId) -> Option<String> {
-        let there = self.view.volumes().iter().filter(|(_, home)| home.node == node && !home.vacant);
-        let names: Vec<String> = there.map(|(volume, _)| volume.to_string()).collect();
-        (!names.is_empty()).then(|| {
-            format!(
-                "the data of these volumes is there, and what mounts them waits: {}; say where it is now by \
-                 `dunlin volume home VOLUME NODE`, or give it up by `dunlin volume rm VOLUME --forget`",
-                listed(names)
-            )
-        })
+impl HomeUpdate {
+    pub(crate) fn batch(&self) -> Batch {
+        self.homes.iter().map(|(volume, home)| (RecordId::volume(volume), home.as_ref().map(codec::encode))).collect()
     }
 }
 
-/// True if a replica can write what its next process finds again.
+impl VolumeHomes {
+    /// Finds this node's vacant homes after a boot. A replica may have started before the last boot could record that.
+    pub(crate) fn restore(
+        cluster: Snapshot<'_>,
+        claims: &BTreeMap<AllocId, Allocation>,
+        found: &BTreeMap<AllocId, Adopted>,
+    ) -> Self {
+        let uses = |alloc: &Allocation, volume: &VolumeName| {
+            let service = cluster.view.at_revision(&alloc.replica.service, alloc.revision);
+            service.is_some_and(|service| placement::data(&alloc.replica, &service.spec).any(|other| other == *volume))
+        };
+        let is_occupied = |volume: &VolumeName| {
+            // Ended allocations do not count: they predate this volume's home, or have recorded their use already.
+            let mut open = claims.iter().filter(|(_, alloc)| alloc.holds_room());
+            open.any(|(id, alloc)| (alloc.endpoint.is_some() || found.contains_key(id)) && uses(alloc, volume))
+        };
+        let homes = cluster.view.volumes().keys().filter(|volume| vacant_home(cluster, volume).is_some());
+        let (occupied, vacant) = homes.cloned().partition(is_occupied);
+        Self { vacant, occupied }
+    }
+
+    /// True if no home on this node may need a write.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.vacant.is_empty() && self.occupied.is_empty()
+    }
+
+    /// Records that an own allocation runs, so that its volumes have data.
+    pub(crate) fn on_started(&mut self, cluster: Snapshot<'_>, id: AllocId) {
+        let Some(own) = cluster.owned.map.get(&id) else { return };
+        let Some(spec) = own.spec() else { return };
+        for volume in placement::data(&own.record.replica, spec) {
+            self.vacant.remove(&volume);
+            if vacant_home(cluster, &volume).is_some() {
+                self.occupied.insert(volume);
+            }
+        }
+    }
+
+    /// Makes this node the home of a replica's volumes that have none. None if the replica's data is on another node.
+    pub(crate) fn plan_claim(
+        cluster: Snapshot<'_>,
+        replica: &ReplicaKey,
+        spec: &ServiceSpec,
+        wall: Wall,
+    ) -> Option<HomeUpdate> {
+        let Snapshot { me, view, .. } = cluster;
+        let new: BTreeSet<VolumeName> =
+            placement::data(replica, spec).filter(|volume| !view.volumes().contains_key(volume)).collect();
+        if new.is_empty() {
+            let nothing = HomeUpdate { homes: Vec::new(), purpose: Purpose::Claim { vacant: BTreeSet::new() } };
+            return view.data_elsewhere(replica, spec, me).is_none().then_some(nothing);
+        }
+        if view.homes().elsewhere((replica, spec), me).is_some() {
+            return None;
+        }
+        // A volume that was forgotten while in use still has its data here. An ended allocation proves nothing: its data
+        // was given up and may be gone.
+        let has_run = |own: &&Own| own.record.holds_room() && own.record.endpoint.is_some();
+        let is_vacant =
+            |volume: &&VolumeName| !cluster.owned.map.values().filter(has_run).any(|own| mounts(own, volume));
+        let vacant: BTreeSet<VolumeName> = new.iter().filter(is_vacant).cloned().collect();
+        let (since, name) = (home_stamp(cluster, wall), Some(cluster.config.header.name.clone()));
+        let home = |volume: &VolumeName| {
+            let home = spec.home(&replica.service.stack, volume, since, me);
+            Home { vacant: vacant.contains(volume), name: name.clone(), ..home }
+        };
+        let homes = new.iter().map(|volume| (volume.clone(), Some(home(volume)))).collect();
+        Some(HomeUpdate { homes, purpose: Purpose::Claim { vacant } })
+    }
+
+    /// Gives a volume its home back if it was forgotten while a live allocation here mounts it.
+    pub(crate) fn plan_reclaim(cluster: Snapshot<'_>, volume: &VolumeName, wall: Wall) -> Option<HomeUpdate> {
+        if cluster.view.volumes().contains_key(volume) {
+            return None;
+        }
+        let user = cluster.owned.map.values().find(|own| own.record.phase.is_live() && mounts(own, volume))?;
+        Self::plan_claim(cluster, &user.record.replica, user.spec()?, wall)
+    }
+
+    /// Records since when the homes have data on which a replica has run for the first time.
+    pub(crate) fn plan_first_use(&self, cluster: Snapshot<'_>, wall: Wall) -> Option<HomeUpdate> {
+        if self.occupied.is_empty() {
+            return None;
+        }
+        let since = home_stamp(cluster, wall);
+        let with_data = |home: &Home| Home { since, vacant: false, ..home.clone() };
+        let here = self.occupied.iter().filter_map(|volume| Some((volume, vacant_home(cluster, volume)?)));
+        let homes = here.map(|(volume, home)| (volume.clone(), Some(with_data(home)))).collect();
+        Some(HomeUpdate { homes, purpose: Purpose::FirstUse })
+    }
+
+    /// Releases the vacant homes that no live allocation needs. The volume can then be placed anywhere, and nobody has
+    /// to choose between this home and one with data.
+    pub(crate) fn plan_release(&self, cluster: Snapshot<'_>) -> Option<HomeUpdate> {
+        let is_needed = |volume: &VolumeName| {
+            cluster.owned.map.values().any(|own| own.record.phase.is_live() && mounts(own, volume))
+        };
+        let (mut released, mut homes) = (BTreeSet::new(), Vec::new());
+        for volume in self.vacant.iter().filter(|volume| !is_needed(volume)) {
+            let (own, others): (Vec<Home>, Vec<Home>) =
+                all_homes(cluster, volume).into_iter().partition(|home| home.node == cluster.me);
+            let next = others.iter().min();
+            let is_in_force = own.iter().any(|own| next.is_none_or(|next| own < next));
+            // One write replaces all values, so it must not hide a conflict between two other nodes.
+            let has_lost = others.len() == 1 && next.is_some_and(|home| !home.vacant);
+            if own.is_empty() || is_in_force || has_lost {
+                released.insert(volume.clone());
+                homes.extend((!own.is_empty()).then(|| (volume.clone(), next.cloned())));
+            }
+        }
+        (!released.is_empty()).then_some(HomeUpdate { homes, purpose: Purpose::Release(released) })
+    }
+
+    /// Records that an update was written.
+    pub(crate) fn commit(&mut self, update: HomeUpdate) {
+        match update.purpose {
+            Purpose::Claim { vacant } => self.vacant.extend(vacant),
+            Purpose::FirstUse => self.occupied.clear(),
+            Purpose::Release(released) => self.vacant.retain(|volume| !released.contains(volume)),
+        }
+    }
+}
+
+/// The volumes of a replica that have been used here. The driver must find their data when it starts the replica.
+pub(crate) fn data_here(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> BTreeSet<VolumeName> {
+    let homes = cluster.view.volumes();
+    let is_here = |volume: &VolumeName| homes.get(volume).is_some_and(|home| home.node == cluster.me && !home.vacant);
+    placement::data(replica, spec).filter(is_here).collect()
+}
+
+/// True if a node is down and any vacant home is on a node that is down. The homes of other nodes count, because this
+/// node may have been the one to release them.
+pub(crate) fn may_have_orphaned(view: &View, node: NodeId) -> bool {
+    !view.stands(node) && view.volumes().values().any(|home| home.vacant && !view.stands(home.node))
+}
+
+/// The batch that releases the homes whose node went away before anything started there. Homes with data stay.
+pub(crate) fn release_orphans(cluster: Snapshot<'_>) -> Batch {
+    let view = cluster.view;
+    let is_orphan = |volume: &VolumeName, home: &Home| {
+        // The node may have gone before it could record the first use. Its claims tell.
+        let mut claims = view.mounting(volume).flat_map(|service| view.of_service(service));
+        (!view.stands(home.node) || cluster.gossip.roster().is_removed(home.node))
+            && home.vacant
+            && !claims.any(|(node, _, alloc)| node == home.node && alloc.endpoint.is_some())
+    };
+    let orphans = view.volumes().iter().filter(|(volume, home)| is_orphan(volume, home));
+    let next =
+        |volume: &VolumeName| all_homes(cluster, volume).into_iter().filter(|home| !is_orphan(volume, home)).min();
+    orphans.map(|(volume, _)| (RecordId::volume(volume), next(volume).map(|home| codec::encode(&home)))).collect()
+}
+
+/// True if a replica can write data that its next process finds again.
 pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
     let is_kept = |mount: &Mount| match &mount.source {
         MountSource::Host(_) => !mount.read_only,
@@ -308,9 +214,22 @@ pub(crate) fn keeps_data(replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
     spec.data(&replica.service.stack).next().is_some() || spec.workload.mounts().iter().any(is_kept)
 }
 
-impl Own {
-    /// True if the data of a volume has to be where it runs.
-    fn uses(&self, volume: &VolumeName) -> bool {
-        self.spec().is_some_and(|spec| placement::data(&self.record.replica, spec).any(|other| other == *volume))
-    }
+/// The stamp of a home that is written now. A clock that is ahead must not make the home look younger.
+pub(crate) fn home_stamp(cluster: Snapshot<'_>, wall: Wall) -> Hlc {
+    cluster.stamp(wall.min(cluster.gossip.median_wall(wall)))
+}
+
+/// The home of a volume, if it is on this node and vacant.
+fn vacant_home<'a>(cluster: Snapshot<'a>, volume: &VolumeName) -> Option<&'a Home> {
+    cluster.view.volumes().get(volume).filter(|home| home.node == cluster.me && home.vacant)
+}
+
+/// Every home of a volume, on disk or not. Each side of a partition can have written one.
+fn all_homes(cluster: Snapshot<'_>, volume: &VolumeName) -> Vec<Home> {
+    cluster.gossip.state().upcoming(&RecordId::volume(volume)).iter().filter_map(Record::read_as).collect()
+}
+
+/// True if a volume ties an allocation to its node.
+fn mounts(own: &Own, volume: &VolumeName) -> bool {
+    own.spec().is_some_and(|spec| placement::data(&own.record.replica, spec).any(|other| other == *volume))
 }

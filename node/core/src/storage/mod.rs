@@ -7,6 +7,7 @@
 //!
 //! Reading order: `facts` (the input), `before` (what the last deploy decided), `paths` (the rule for one path), `holders`
 //! (which node has the data), `apply` (the changed specifications), `notes` (what people are told).
+//! `homes` maintains the homes once replicas are claimed.
 
 pub(crate) mod apply;
 mod before;
@@ -28,8 +29,8 @@ use dunlin_gossip::model::{Service, ServiceName, StackName, VolumeName, Workload
 use dunlin_gossip::wire::codec;
 
 pub use facts::{
-    ChangedCopy, Cluster, Container, Finding, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey, copy_name,
-    is_within, normalize,
+    ChangedCopy, Cluster, Container, Finding, FoundHome, Inquiry, Kind, LocalPath, Occasion, PathUse, Report, Survey,
+    copy_name, is_within, normalize,
 };
 pub use notes::{Note, Obstacle, check_home};
 use paths::{Rules, Treatment};
@@ -55,17 +56,6 @@ pub struct Decided {
     pub homes: Vec<FoundHome>,
     /// What the author should know.
     pub notes: Vec<Note>,
-}
-
-/// A volume or folder that one node has already.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FoundHome {
-    /// Its name.
-    pub volume: VolumeName,
-    /// The node that has it.
-    pub node: NodeId,
-    /// The stack that `dunlin rm --volumes` removes it with; none for an external volume.
-    pub stack: Option<StackName>,
 }
 
 impl Deploy {

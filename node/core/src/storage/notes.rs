@@ -14,7 +14,7 @@ use super::FoundHome;
 use super::facts::{Cluster, Kind, LocalPath, Report, Survey, binds, copy_name};
 use super::paths::{Rules, Treatment, kind};
 use crate::contract::{Message, Problem, VolumeProblem};
-use crate::requests::listed;
+use crate::text::listed;
 
 /// Endings by which a missing path looks like a file.
 const FILE_ENDINGS: [&str; 16] =

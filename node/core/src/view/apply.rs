@@ -18,7 +18,7 @@ use dunlin_gossip::wire::{Class, Kind, Record, RecordId, codec};
 use super::{InForce, Register, View};
 use crate::placement::{self, Avoided};
 use crate::poison;
-use crate::requests::one_service::merged;
+use crate::view::merged;
 
 /// Stamps remembered for readers of their own writes.
 const MAX_STAMPS: usize = 4_096;
@@ -207,7 +207,7 @@ impl View {
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
-                poison::taste(&service, "read");
+                poison::panic_if_poisoned_for_tests(&service, "read");
                 self.registers.insert(key.clone(), reading(record, service));
             }
             None => drop(self.registers.remove(&key)),

@@ -8,7 +8,9 @@ mod claims;
 mod cron;
 mod damage;
 mod dependency;
+mod in_force;
 mod job;
+mod manifest;
 pub(crate) mod network;
 mod node;
 mod orders;
@@ -35,33 +37,22 @@ use dunlin_gossip::model::{
 use dunlin_gossip::paged::Paged;
 use dunlin_gossip::wire::{RecordId, codec};
 
+pub use in_force::InForce;
 pub use job::Tally;
 pub use node::{Known, NodeView, held, offered};
 pub use refusal::RefusalView;
 
 pub(crate) use apply::{Change, ServiceChange, manifests, service_key};
+pub(crate) use manifest::merged;
 pub(crate) use orders::{Custody, merged_orders};
 pub(crate) use refusal::Refusing;
 pub(crate) use rollout::{is_lone, merged_rollout};
 
 use self::claims::{Claim, Claims};
 use self::rollout::Rollouts;
-use crate::contract::NodeConfig;
+use crate::contract::{AtHand, NodeConfig};
 use crate::placement::{Candidate, Mix, rank};
-use crate::poison::{AtHand, Skip};
-
-/// A service as it should be now.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct InForce {
-    /// How many of what.
-    pub service: Arc<Service>,
-    /// The hash of its specification.
-    pub revision: RevisionId,
-    /// The stamp of the record.
-    pub hlc: Hlc,
-    /// The record's hash.
-    pub record: u64,
-}
+use crate::poison::Skip;
 
 #[derive(Clone, Debug)]
 struct Register {

@@ -53,7 +53,7 @@ impl View {
         match record {
             Some(record) => {
                 let Some(service) = record.read_as::<Service>() else { return Change::Unreadable };
-                poison::taste(&service, "read");
+                poison::panic_if_poisoned_for_tests(&service, "read");
                 self.waves.staged.insert(key, reading(record, service));
             }
             None => drop(self.waves.staged.remove(&key)),

@@ -1,155 +1,186 @@
-//! How a node that came gets its share of what runs: after a boot by which it lost what it had, or once operators let it take work
-//! again, it relieves fuller nodes of a replica at a time, no faster than its budget allows, until it is as full as those that
-//! suit are in the mean.
+//! Gives a new node its share of the running replicas.
 //!
-//! Nobody leads this and nobody else takes part: the node claims what another runs, brings it up, and does not give way to that
-//! one's claim meanwhile. Once it was ready the other gives way, by the rule for two claims, as any node of any version does. So what is
-//! taken serves until its successor does, and a node that dies on the way changed nothing. Only claims older than its coming
-//! count: what was placed since had it among its candidates.
+//! A node rebalances after a boot by which it lost replicas, and after operators let it take work again. It takes one replica
+//! at a time from a fuller node, within its budget, until it is as full as the suitable nodes are on average. It takes only
+//! claims that are older than its arrival: later placements had it among their candidates.
 //!
-//! That it has begun stands in the node's header, and whom it relieves in the claim, so that an agent that starts anew on the way
-//! goes on with it.
+//! No other node takes part. The new node claims a replica that another runs, and does not yield until its own instance has
+//! been ready. Then the other node yields by the ordinary rule for two claims. So the old instance serves until the new one
+//! does, and a node that dies on the way changes nothing.
 //!
-//! Never: a replica moved to a node that has its share, in a flock that is not at rest, or by a node that comes and goes.
+//! The header says that a node is rebalancing, and a claim says whom it relieves, so that a restarted agent continues.
+//! Nothing moves while membership is unstable, or to a node that restarts often.
 
 mod search;
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
-use alloc::format;
+use core::ops::Bound;
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::engine::Gossip;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::{Generation, NodeId};
-use dunlin_gossip::model::{AllocId, Epoch, Mode, Relieved, ServiceKey};
+use dunlin_gossip::model::{AllocId, Epoch, Mode, Relieved, ReplicaKey, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 use dunlin_gossip::wire::{Record, RecordId};
 
-use crate::allocation::Own;
-use crate::claims::holddown;
-use crate::contract::{ClaimEvent, NodeEvent, Outputs};
-use crate::engine::Node;
+use crate::allocation::{Own, Relieves};
 use crate::placement::Waiting;
 use crate::placement::level::FULL;
-use crate::text::node_name;
+use crate::snapshot::Snapshot;
 use crate::view::InForce;
+pub(crate) use search::shares;
 use search::{Found, Search, ground};
-pub(crate) use search::{Relief, shares};
 
-/// So long after it came, and after something happened to members, a node takes nothing. Longer than members take to be held for
-/// dead, and their work to be taken over.
+/// The pause after the arrival and after changes of membership. It is longer than a failover takes.
 const CALM: Duration = Duration::from_secs(30);
-/// One member in so many may change within that time in a flock that is at rest.
+/// Membership is stable while at most one member in this many changes within [`CALM`].
 const RESTLESS: usize = 50;
-/// Who boots again within this time comes and goes: it takes nothing before it has been there twice as long as the last time.
+/// A node that boots again within this time waits twice as long as its last boot lasted.
 const OFTEN: Duration = Duration::from_secs(3_600);
-/// What is taken must be ready by then, or stays where it is.
+/// A replica that is not ready here after this time stays on its old node.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// While something is under way.
+/// The pause between two checks.
 const LOOK: Duration = Duration::from_secs(1);
-/// Where something may move later.
+/// The pause between two searches.
 const LATER: Duration = Duration::from_secs(30);
-/// Allocations that one call looks at, and the pause before the next ones.
+/// The most allocations that one call searches.
 const SLICE: usize = 5_000;
+/// The pause between two slices of a search.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Replicas for which one call looks in earnest whether they could be here.
+/// The most replicas for which one call does a full placement check.
 const TRIES: usize = 4;
 
-/// Of whom an own allocation relieves, until it was ready.
+/// When and why this node began to rebalance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Relieves {
-    node: NodeId,
-    alloc: AllocId,
-    until: Instant,
-}
-
-/// How this node came.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Came {
-    /// Claims of earlier epochs did not have it among their candidates.
-    at: Epoch,
-    /// Nothing is taken before.
-    from: Instant,
-    how: How,
+struct Arrival {
+    /// Claims of earlier epochs did not have this node among their candidates.
+    epoch: Epoch,
+    not_before: Instant,
+    cause: Cause,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum How {
-    /// By this boot, unless it kept all that it had: then it was not away. It goes on with what it had begun before, if it did:
-    /// since that epoch.
-    Booted { begun: Option<Epoch> },
-    /// It was there already, and is to take its share.
-    Let,
+enum Cause {
+    /// The node has booted, and may have kept all of its replicas. The last boot was rebalancing since `resumed`.
+    Boot { resumed: Option<Epoch> },
+    /// The node is known to be due a share.
+    Confirmed,
 }
 
-/// How far this node's share has come.
+/// The result of [`Rebalancer::check`].
+pub(crate) enum Check {
+    Wait,
+    /// Stop this allocation: it did not become ready here in time.
+    Abandon(AllocId),
+    /// The node is due no share. Remove the announcement from the header.
+    Cancel,
+    /// Announce this epoch in the header, or none, and then advance.
+    Announce(Option<Epoch>),
+    Advance,
+}
+
+/// The result of [`Rebalancer::advance`].
+pub(crate) enum Step {
+    Wait,
+    /// Claim this replica, and then call [`Rebalancer::record_move`].
+    Move(Move),
+    /// The node has its share. Remove the announcement from the header.
+    Done,
+}
+
+/// A replica to take from another node.
+pub(crate) struct Move {
+    pub(crate) replica: ReplicaKey,
+    pub(crate) force: InForce,
+    pub(crate) from: Relieved,
+}
+
+/// Decides which replicas this node takes from fuller ones, and when.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Share {
-    came: Option<Came>,
-    /// Replicas that the boot before had.
-    had: usize,
-    /// Operators keep work off this node.
+pub(crate) struct Rebalancer {
+    /// None while this node is not rebalancing.
+    arrival: Option<Arrival>,
+    /// How many replicas the last boot had.
+    replicas_before: usize,
+    /// True while this node is cordoned or drained.
     is_barred: bool,
-    /// When members changed of late; bounded.
+    /// When members changed lately; bounded.
     changes: VecDeque<Instant>,
-    /// Services up to this one have been searched; none: the search has not begun.
+    /// The last service that the search has covered.
     searched: Option<ServiceKey>,
-    is_searched: bool,
+    is_search_done: bool,
     found: Found,
-    /// Services of which a replica did not come up here.
+    /// Services of which a replica did not become ready here.
     avoided: BTreeSet<ServiceKey>,
-    /// The budget allows the next one then.
-    next: Instant,
-    /// When to look again.
-    pub(crate) look_at: Option<Instant>,
+    /// When the budget allows the next move.
+    next_move: Instant,
+    look_at: Option<Instant>,
 }
 
-impl Share {
-    /// At a boot.
+impl Rebalancer {
+    /// Starts after a boot. `budget` is the number of moves a minute.
     pub(crate) fn new(budget: u32, gossip: &Gossip, me: NodeId, now: Instant) -> Self {
         let this = gossip.generation();
         let header = gossip.state().value(&RecordId::header(me));
         let last = header.and_then(Record::author).map(|author| author.generation);
-        let begun = header.and_then(Record::header).and_then(|header| header.rebalancing_since);
-        Self::booted(budget, now, this, last.filter(|last| *last < this), begun)
+        let resumed = header.and_then(Record::header).and_then(|header| header.rebalancing_since);
+        Self::after_boot(budget, now, this, last.filter(|last| *last < this), resumed)
     }
 
-    /// The boot before, if the disk tells of any, was so long ago as their generations are apart. It may have begun to take its
-    /// share of what ran before an epoch.
-    fn booted(budget: u32, now: Instant, this: Generation, last: Option<Generation>, begun: Option<Epoch>) -> Self {
-        let mut share = Self::default();
+    /// Generations are boot times, so the distance of two tells how long the last boot lasted.
+    fn after_boot(
+        budget: u32,
+        now: Instant,
+        this: Generation,
+        last: Option<Generation>,
+        resumed: Option<Epoch>,
+    ) -> Self {
+        let mut rebalancer = Self::default();
         if budget > 0 {
             let gap = last.map(|last| Duration::from_millis(this.0.saturating_sub(last.0)));
             let often = gap.filter(|gap| *gap < OFTEN && !planted(Bug::FlapperShares));
-            let rest = often.map_or(CALM, |gap| gap.saturating_mul(2).clamp(CALM, OFTEN));
-            let at = Epoch(Hlc::from_wall(Wall(this.0)).0);
-            share.begin(Came { at, from: now + rest, how: How::Booted { begun } });
+            let pause = often.map_or(CALM, |gap| gap.saturating_mul(2).clamp(CALM, OFTEN));
+            let epoch = Epoch(Hlc::from_wall(Wall(this.0)).0);
+            rebalancer.begin(Arrival { epoch, not_before: now + pause, cause: Cause::Boot { resumed } });
         }
-        share
+        rebalancer
     }
 
-    /// Since which epoch the boot before had been taking its share.
-    pub(crate) fn begun(&self) -> Option<Epoch> {
-        self.came.and_then(|came| match came.how {
-            How::Booted { begun } => begun.filter(|_| !planted(Bug::ShareForgotten)),
-            How::Let => None,
-        })
+    /// The epoch since which the last boot was rebalancing.
+    pub(crate) fn resumed_epoch(&self) -> Option<Epoch> {
+        match self.arrival?.cause {
+            Cause::Boot { resumed } => resumed.filter(|_| !planted(Bug::ShareForgotten)),
+            Cause::Confirmed => None,
+        }
     }
 
-    fn begin(&mut self, came: Came) {
-        self.look_at = Some(came.from);
-        (self.came, self.searched, self.is_searched, self.found) = (Some(came), None, false, Found::default());
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        self.look_at
+    }
+
+    fn begin(&mut self, arrival: Arrival) {
+        (self.arrival, self.look_at) = (Some(arrival), Some(arrival.not_before));
+        self.reset_search();
         self.avoided.clear();
     }
 
-    fn end(&mut self) {
-        (self.came, self.look_at, self.found) = (None, None, Found::default());
+    fn reset_search(&mut self) {
+        (self.searched, self.is_search_done, self.found) = (None, false, Found::default());
     }
 
-    /// A member is something else now.
-    pub(crate) fn disturbed(&mut self, members: usize, now: Instant) {
-        if self.came.is_some() {
+    fn end(&mut self) {
+        (self.arrival, self.look_at, self.found) = (None, None, Found::default());
+    }
+
+    /// Counts the replicas that this boot has adopted from the last one.
+    pub(crate) fn on_adopted(&mut self, cluster: Snapshot<'_>) {
+        self.replicas_before = count_replicas(cluster, Epoch(u64::MAX));
+    }
+
+    /// Records that a member's state has changed.
+    pub(crate) fn on_member(&mut self, members: usize, now: Instant) {
+        if self.arrival.is_some() {
             self.changes.push_back(now);
             while self.changes.len() > members / RESTLESS + 1 {
                 self.changes.pop_front();
@@ -157,239 +188,171 @@ impl Share {
         }
     }
 
-    /// Until when the flock is not at rest, as far as is known now.
-    fn restless_until(&self, members: usize, now: Instant) -> Option<Instant> {
+    /// Begins to rebalance when a cordon or drain of this node ends. Returns the epoch to announce in the header.
+    pub(crate) fn follow_orders(&mut self, cluster: Snapshot<'_>, now: Instant, wall: Wall) -> Option<Epoch> {
+        let orders = cluster.view.orders_of(cluster.me);
+        let is_barred = orders.cordoned || orders.drain.is_some();
+        let is_lifted = core::mem::replace(&mut self.is_barred, is_barred) && !is_barred;
+        (is_lifted && cluster.config.rebalance > 0).then(|| {
+            let epoch = Epoch(Hlc::from_wall(wall).0);
+            self.begin(Arrival { epoch, not_before: now + CALM, cause: Cause::Confirmed });
+            epoch
+        })
+    }
+
+    /// Checks whether the next step may be taken, once the deadline has come. `may_claim` is the scheduler's consent.
+    pub(crate) fn check(&mut self, cluster: Snapshot<'_>, may_claim: bool, now: Instant) -> Check {
+        let Some(arrival) = self.arrival else {
+            self.end();
+            return Check::Cancel;
+        };
+        self.look_at = Some(now + LOOK);
+        if let Some((id, own)) = cluster.owned.map.iter().find(|(_, own)| has_missed_move(cluster, own, now)) {
+            self.avoided.insert(own.record.replica.service.clone());
+            return Check::Abandon(*id);
+        }
+        if let Some(until) = self.unstable_until(cluster.view.nodes().len(), now) {
+            self.look_at = Some(until);
+            return Check::Wait;
+        }
+        if !may_claim || self.is_barred || cluster.owned.map.values().any(|own| is_moving(cluster, own)) {
+            return Check::Wait;
+        }
+        if arrival.cause == Cause::Confirmed {
+            return Check::Advance;
+        }
+        let has_kept_all = self.replicas_before > 0 && count_replicas(cluster, arrival.epoch) >= self.replicas_before;
+        // A node that lost replicas starts from this boot: it is also due a share of what was placed in its absence.
+        let resumed = self.resumed_epoch().filter(|_| has_kept_all);
+        if has_kept_all && resumed.is_none() {
+            self.end();
+            return Check::Cancel;
+        }
+        self.arrival = Some(Arrival { epoch: resumed.unwrap_or(arrival.epoch), cause: Cause::Confirmed, ..arrival });
+        Check::Announce(resumed)
+    }
+
+    /// Searches further, or chooses the next replica to move. Adds the work to `cost`.
+    pub(crate) fn advance(&mut self, cluster: Snapshot<'_>, now: Instant, cost: &mut u64) -> Step {
+        let Some(Arrival { epoch, .. }) = self.arrival else { return Step::Wait };
+        if self.next_move > now {
+            self.look_at = Some(self.next_move);
+        } else if !self.is_search_done {
+            *cost += self.search(cluster, epoch);
+            self.look_at = Some(now + PAUSE);
+        } else if let Some(next) = self.choose(cluster, epoch, now, cost) {
+            return Step::Move(next);
+        } else if self.found.best.is_empty() {
+            let is_more = self.found.is_more;
+            self.reset_search();
+            self.look_at = Some(now + LATER);
+            if !is_more {
+                self.end();
+                return Step::Done;
+            }
+        }
+        Step::Wait
+    }
+
+    /// Charges a move to the budget. Returns the epoch to announce in the header.
+    pub(crate) fn record_move(&mut self, budget: u32, now: Instant) -> Option<Epoch> {
+        let pause = if planted(Bug::ShareInOneGo) { Duration::ZERO } else { Duration::from_secs(60) / budget.max(1) };
+        self.next_move = now + pause;
+        self.arrival.map(|arrival| arrival.epoch)
+    }
+
+    /// Until when membership counts as unstable, if it does now.
+    fn unstable_until(&self, members: usize, now: Instant) -> Option<Instant> {
         let first = self.changes.front().filter(|_| self.changes.len() > members / RESTLESS)?;
         Some(*first + CALM).filter(|until| *until > now)
     }
-}
 
-impl Own {
-    /// True while it does not give way to this claim of another, which it is to relieve.
-    pub(crate) fn is_to_relieve(&self, node: NodeId, alloc: AllocId, now: Instant) -> bool {
-        let relieved = self.relieves.filter(|relieves| (relieves.node, relieves.alloc) == (node, alloc));
-        !self.record.ready_once && relieved.is_some_and(|relieves| now < relieves.until)
-    }
-}
-
-impl Node {
-    /// Operators order something else of this node: it may be let take work again.
-    pub(crate) fn watch_share_orders(&mut self, now: Instant, wall: Wall) {
-        let orders = self.view.orders_of(self.me);
-        let is_barred = orders.cordoned || orders.drain.is_some();
-        if core::mem::replace(&mut self.share.is_barred, is_barred) && !is_barred && self.config.rebalance > 0 {
-            let at = Epoch(Hlc::from_wall(wall).0);
-            self.share.begin(Came { at, from: now + CALM, how: How::Let });
-            self.tell_share(Some(at));
-        }
-    }
-
-    /// Says in this node's header that it takes its share, or no longer.
-    fn tell_share(&mut self, came: Option<Epoch>) {
-        if self.config.header.rebalancing_since != came {
-            self.config.header.rebalancing_since = came;
-            self.restate_header();
-        }
-    }
-
-    /// This node has its share, or there is none for it.
-    fn end_share(&mut self) {
-        self.share.end();
-        self.tell_share(None);
-    }
-
-    /// What the boot before had begun to take it goes on to bring up.
-    pub(crate) fn resume_relief(&self, own: &mut Own, now: Instant) {
-        if let Some(relieved) =
-            own.record.relieves.as_deref().filter(|_| !own.record.ready_once && self.config.rebalance > 0)
-        {
-            let Relieved { node, alloc, .. } = *relieved;
-            own.relieves = Some(Relieves { node, alloc, until: now + PATIENCE });
-        }
-    }
-
-    /// What was claimed before this boot is known.
-    pub(crate) fn count_share_before(&mut self) {
-        self.share.had = self.kept(Epoch(u64::MAX));
-    }
-
-    /// Own replicas of services whose claims are older than this.
-    fn kept(&self, before: Epoch) -> usize {
-        let is_lasting = |own: &&Own| {
-            let force = self.view.wanted(&own.record.replica);
-            force.is_some_and(|force| matches!(force.service.mode, Mode::Replicated(_)))
-        };
-        let is_had = |own: &&Own| own.record.phase.is_live() && own.record.epoch < before && own.relieves.is_none();
-        let live = self.owned.map.values().filter(is_had);
-        live.filter(is_lasting).count()
-    }
-
-    /// Takes the next replica of this node's share, if it is time.
-    pub(crate) fn tend_share(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
-        if self.share.look_at.is_none_or(|at| at > now) {
-            return;
-        }
-        let Some(came) = self.share.came else { return self.end_share() };
-        self.share.look_at = Some(now + LOOK);
-        if self.end_late_arrivals(now, out) || !self.may_take_share(now, wall) {
-            return;
-        }
-        let Some(came) = self.settled_coming(came) else { return self.end_share() };
-        if self.share.next > now {
-            self.share.look_at = Some(self.share.next);
-        } else if !self.share.is_searched {
-            self.search_share(came, out);
-            self.share.look_at = Some(now + PAUSE);
-        } else if let Some((relief, force)) = self.next_relief(came, now, out) {
-            self.relieve(&relief, &force, now, wall);
-        } else if self.share.found.best.is_empty() {
-            // All that was found is taken or does not fit; whether there is more is looked for anew.
-            let is_more = self.share.found.is_more;
-            (self.share.searched, self.share.is_searched, self.share.found) = (None, false, Found::default());
-            self.share.look_at = Some(now + LATER);
-            if !is_more {
-                self.end_share();
-                self.log.node(self.me, NodeEvent::RebalanceDone);
-            }
-        }
-    }
-
-    /// How this node came, once that can be told; none if it was not away.
-    fn settled_coming(&mut self, came: Came) -> Option<Came> {
-        if came.how == How::Let {
-            return Some(came);
-        }
-        let was_there = self.share.had > 0 && self.kept(came.at) >= self.share.had;
-        // Who was away is due what went elsewhere meanwhile as well.
-        let begun = self.share.begun().filter(|_| was_there);
-        if was_there && begun.is_none() {
-            return None;
-        }
-        let came = Came { at: begun.unwrap_or(came.at), how: How::Let, ..came };
-        self.share.came = Some(came);
-        self.tell_share(begun);
-        Some(came)
-    }
-
-    /// True if nothing speaks against taking a replica over that runs well elsewhere.
-    fn may_take_share(&mut self, now: Instant, wall: Wall) -> bool {
-        let members = self.view.nodes().len();
-        if let Some(until) = self.share.restless_until(members, now) {
-            self.share.look_at = Some(until);
-            return false;
-        }
-        // What a boot costs is in the moment from which on it takes something.
-        let is_held = self.flaps > 0 && holddown::is_held(&self.config.header, wall);
-        let is_under_way = self.owned.map.values().any(|own| {
-            own.relieves.is_some_and(|relieves| {
-                let old = self.view.allocation(relieves.node, relieves.alloc);
-                !own.record.ready_once || old.is_some_and(|old| old.phase.is_live() && self.view.stands(relieves.node))
-            })
-        });
-        let is_free = self.may_claim(now) && !self.share.is_barred && !self.schedule.has_dirty();
-        is_free && !is_held && !is_under_way && self.isolated_until(now) <= now
-    }
-
-    /// Gives up what does not become ready here, or is not wanted so any more; true if there was such.
-    fn end_late_arrivals(&mut self, now: Instant, out: &mut Outputs) -> bool {
-        let is_late = |own: &Own| {
-            let force = self.view.wanted(&own.record.replica);
-            let is_old = force.is_none_or(|force| force.revision != own.record.revision);
-            let relieves = own.relieves.filter(|_| !own.record.ready_once && own.record.phase.is_live());
-            relieves.is_some_and(|relieves| {
-                let is_needed = !self.view.stands(relieves.node);
-                (is_old || relieves.until <= now) && !is_needed
-            })
-        };
-        let late =
-            self.owned.map.iter().find(|(_, own)| is_late(own)).map(|(id, own)| (*id, own.record.replica.clone()));
-        let Some((id, replica)) = late else { return false };
-        self.share.avoided.insert(replica.service);
-        self.stop(id, "it did not come up here for this node's share, and stays where it is", now, out);
-        true
-    }
-
-    /// Searches some more services for what this node could take.
-    fn search_share(&mut self, came: Came, out: &mut Outputs) {
-        let mut share = core::mem::take(&mut self.share);
-        let candidates = self.view.candidates();
-        let mut search = Search::new(&self.view, &candidates);
+    /// Searches the next slice of services for replicas that this node could take. Returns the cost.
+    fn search(&mut self, cluster: Snapshot<'_>, epoch: Epoch) -> u64 {
+        let candidates = cluster.view.candidates();
+        let mut search = Search::new(cluster.view, &candidates);
         let mut looked = candidates.len();
-        let begin = share.searched.as_ref().map_or(core::ops::Bound::Unbounded, core::ops::Bound::Excluded);
-        let mut rest = self.view.services().range((begin, core::ops::Bound::Unbounded));
-        let mut last = None;
-        share.is_searched = true;
-        if let Some(me) = search.index_of(self.me) {
-            for service in &mut rest {
-                looked += search.look(service, (me, came.at), &mut share.found);
-                last = Some(service.0.clone());
+        self.is_search_done = true;
+        if let Some(me) = search.index_of(cluster.me) {
+            let begin = self.searched.clone().map_or(Bound::Unbounded, Bound::Excluded);
+            for service in cluster.view.services().range((begin, Bound::Unbounded)) {
+                looked += search.look(service, (me, epoch), &mut self.found);
+                self.searched = Some(service.0.clone());
                 if looked > SLICE {
-                    share.is_searched = false;
+                    self.is_search_done = false;
                     break;
                 }
             }
         } else {
-            share.found.is_more = true;
+            self.found.is_more = true;
         }
-        out.cost += looked as u64 / 50 + 1;
-        share.searched = last.or(share.searched);
-        drop(search);
-        self.share = share;
+        looked as u64 / 50 + 1
     }
 
-    /// The first of what was found that this node can have now.
-    fn next_relief(&mut self, came: Came, now: Instant, out: &mut Outputs) -> Option<(Relief, InForce)> {
-        let mut found = core::mem::take(&mut self.share.found);
-        let candidates = self.view.candidates();
-        let mix = self.view.mix();
-        let mut search = Search::new(&self.view, &candidates);
-        let mut chosen = None;
-        let mut tries = 0;
-        if let Some(me) = search.index_of(self.me) {
-            while let Some((_, replica)) = found.best.pop_first() {
-                if self.share.avoided.contains(&replica.service) {
+    /// Chooses the best replica of the search that this node can take now.
+    fn choose(&mut self, cluster: Snapshot<'_>, epoch: Epoch, now: Instant, cost: &mut u64) -> Option<Move> {
+        let view = cluster.view;
+        let (candidates, mix) = (view.candidates(), view.mix());
+        let mut search = Search::new(view, &candidates);
+        let (mut chosen, mut tries) = (None, 0);
+        if let Some(me) = search.index_of(cluster.me) {
+            while chosen.is_none() && tries < TRIES {
+                let Some((_, replica)) = self.found.best.pop_first() else { break };
+                if self.avoided.contains(&replica.service) {
                     continue;
                 }
-                let Some(relief) = search.still(&replica, me, came.at) else { continue };
-                let Some(force) = self.view.services().get(&replica.service) else { continue };
-                let refused_by = self.view.refused_by(&replica, force.revision, now);
+                let Some(relief) = search.still(&replica, me, epoch) else { continue };
+                let Some(force) = view.services().get(&replica.service) else { continue };
+                let refused_by = view.refused_by(&replica, force.revision, now);
                 let waiting = Waiting { replica: &replica, spec: &force.service.spec, refused_by: &refused_by };
                 tries += 1;
                 if search.suits(&mut ground(&candidates, &mix), &waiting, &relief, me) {
-                    chosen = Some((relief, force.clone()));
-                    break;
-                }
-                if tries >= TRIES {
-                    break;
+                    let (full, mean) = (percent(relief.level.0), percent(relief.level.1));
+                    let from = Relieved { node: relief.from, alloc: relief.alloc, full, mean };
+                    chosen = Some(Move { replica: relief.replica, force: force.clone(), from });
                 }
             }
         }
-        out.cost += (candidates.len() * (tries + 1)) as u64 / 50 + 1;
-        drop(search);
-        self.share.found = found;
+        *cost += (candidates.len() * (tries + 1)) as u64 / 50 + 1;
         chosen
     }
+}
 
-    /// Claims a replica that another runs, to run it instead once it is ready here.
-    fn relieve(&mut self, relief: &Relief, force: &InForce, now: Instant, wall: Wall) {
-        let Some(id) = self.claim(&relief.replica, force, &[], now, wall) else { return };
-        self.tell_share(self.share.came.map(|came| came.at));
-        let name = node_name(&self.view, relief.from);
-        let percent = |level: u64| u8::try_from(level / (FULL / 100)).unwrap_or(u8::MAX);
-        let (full, mean) = (percent(relief.level.0), percent(relief.level.1));
-        let text = format!("from {name}, for this node's share: it is {full} % full, others {mean} %");
-        let relieved = Relieved { node: relief.from, alloc: relief.alloc, full, mean };
-        if let Some(own) = self.owned.map.get_mut(&id) {
-            own.record.relieves = Some(Box::new(relieved));
-            own.relieves = Some(Relieves { node: relief.from, alloc: relief.alloc, until: now + PATIENCE });
-            own.record.detail.clone_from(&text);
-            own.record.ready_once |= planted(Bug::RelievedAtOnce);
-        }
-        self.touched(id, now, true);
-        self.log.replica(self.me, &relief.replica, ClaimEvent::Rebalanced { detail: text });
-        let pause = Duration::from_secs(60) / self.config.rebalance.max(1);
-        self.share.next = now + if planted(Bug::ShareInOneGo) { Duration::ZERO } else { pause };
+/// Lets an allocation resist the claim that it relieves, until it is ready or its time is over.
+pub(crate) fn begin_relief(own: &mut Own, now: Instant) {
+    if let Some(from) = own.record.relieves.as_deref().filter(|_| !own.record.ready_once) {
+        own.relieves = Some(Relieves { node: from.node, alloc: from.alloc, until: now + PATIENCE });
     }
+}
+
+fn percent(level: u64) -> u8 {
+    u8::try_from(level / (FULL / 100)).unwrap_or(u8::MAX)
+}
+
+/// Counts the own live replicas of replicated services that were claimed before an epoch, other than by a move.
+fn count_replicas(cluster: Snapshot<'_>, before: Epoch) -> usize {
+    let is_replicated = |own: &&Own| {
+        let force = cluster.view.wanted(&own.record.replica);
+        force.is_some_and(|force| matches!(force.service.mode, Mode::Replicated(_)))
+    };
+    let is_older = |own: &&Own| own.record.phase.is_live() && own.record.epoch < before && own.relieves.is_none();
+    cluster.owned.map.values().filter(is_older).filter(is_replicated).count()
+}
+
+/// True while a moved replica is not ready here, or still runs on its old node.
+fn is_moving(cluster: Snapshot<'_>, own: &Own) -> bool {
+    own.relieves.is_some_and(|from| {
+        let old = cluster.view.allocation(from.node, from.alloc);
+        !own.record.ready_once || old.is_some_and(|old| old.phase.is_live() && cluster.view.stands(from.node))
+    })
+}
+
+/// True if a moved replica became late or outdated before it was ready, and its old node can keep it.
+fn has_missed_move(cluster: Snapshot<'_>, own: &Own, now: Instant) -> bool {
+    let is_outdated =
+        || cluster.view.wanted(&own.record.replica).is_none_or(|force| force.revision != own.record.revision);
+    let from = own.relieves.filter(|_| !own.record.ready_once && own.record.phase.is_live());
+    from.is_some_and(|from| (from.until <= now || is_outdated()) && cluster.view.stands(from.node))
 }
 
 #[cfg(test)]
@@ -400,33 +363,33 @@ mod tests {
         Instant::from_millis(seconds * 1_000)
     }
 
-    fn from(last: Option<u64>) -> Option<Instant> {
+    fn first_move(minutes_since_last_boot: Option<u64>) -> Option<Instant> {
         let boot = 1_000_000_000;
-        let last = last.map(|minutes| Generation(boot - minutes * 60_000));
-        Share::booted(6, at(100), Generation(boot), last, None).came.map(|came| came.from)
+        let last = minutes_since_last_boot.map(|minutes| Generation(boot - minutes * 60_000));
+        Rebalancer::after_boot(6, at(100), Generation(boot), last, None).next_deadline()
     }
 
     #[test]
-    fn who_boots_often_waits_twice_as_long_as_it_was_there() {
-        assert_eq!(from(None), Some(at(130)));
-        assert_eq!(from(Some(24 * 60)), Some(at(130)), "once a day is not often");
-        assert_eq!(from(Some(5)), Some(at(100 + 600)));
-        assert_eq!(from(Some(59)), Some(at(100 + 3_600)), "an hour is enough");
-        assert_eq!(from(Some(0)), Some(at(130)));
-        assert_eq!(Share::booted(0, at(100), Generation(5), None, None).came, None);
+    fn node_that_boots_often_waits_twice_its_last_uptime() {
+        assert_eq!(first_move(None), Some(at(130)));
+        assert_eq!(first_move(Some(24 * 60)), Some(at(130)), "once a day is not often");
+        assert_eq!(first_move(Some(5)), Some(at(100 + 600)));
+        assert_eq!(first_move(Some(59)), Some(at(100 + 3_600)), "an hour is enough");
+        assert_eq!(first_move(Some(0)), Some(at(130)));
+        assert_eq!(Rebalancer::after_boot(0, at(100), Generation(5), None, None).arrival, None);
     }
 
     #[test]
-    fn one_change_in_fifty_members_is_no_unrest() {
-        let restless = |members, changes: &[u64], now| {
-            let mut share = Share::booted(6, at(0), Generation(5), None, None);
-            changes.iter().for_each(|second| share.disturbed(members, at(*second)));
-            share.restless_until(members, at(now))
+    fn membership_with_one_change_in_fifty_members_is_stable() {
+        let unstable = |members, changes: &[u64], now| {
+            let mut rebalancer = Rebalancer::after_boot(6, at(0), Generation(5), None, None);
+            changes.iter().for_each(|second| rebalancer.on_member(members, at(*second)));
+            rebalancer.unstable_until(members, at(now))
         };
-        assert_eq!(restless(20, &[40], 50), Some(at(70)));
-        assert_eq!(restless(20, &[40], 70), None);
-        assert_eq!(restless(100, &[40, 41], 50), None);
-        assert_eq!(restless(100, &[38, 40, 41], 50), Some(at(68)));
-        assert_eq!(restless(100, &[1, 40, 41], 50), None);
+        assert_eq!(unstable(20, &[40], 50), Some(at(70)));
+        assert_eq!(unstable(20, &[40], 70), None);
+        assert_eq!(unstable(100, &[40, 41], 50), None);
+        assert_eq!(unstable(100, &[38, 40, 41], 50), Some(at(68)));
+        assert_eq!(unstable(100, &[1, 40, 41], 50), None);
     }
 }

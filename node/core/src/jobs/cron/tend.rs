@@ -6,8 +6,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use dunlin_gossip::contract::MemberState;
-use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot};
+use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 use dunlin_gossip::time::{Duration, Instant, Wall};
 
 use super::clock::ClusterClock;
@@ -73,14 +72,6 @@ impl Node {
         }
     }
 
-    /// True for the slot of a run while other nodes are alive whose clocks this node has not heard yet.
-    pub(crate) fn awaits_cluster_clock(&self, replica: &ReplicaKey) -> bool {
-        let is_peer = |(node, state)| node != self.me && state == MemberState::Alive;
-        matches!(replica.slot, Slot::Run(..))
-            && self.gossip.clock_offset().is_none()
-            && self.gossip.members().any(is_peer)
-    }
-
     /// Opens and closes the runs of services whose time has come, or of which something changed.
     pub(crate) fn tend_crons(&mut self, wall: Wall) {
         if !self.crons.is_due(wall) {
@@ -93,8 +84,8 @@ impl Node {
             let again = judged.again.map(|at| Wall(at.saturating_mul(1_000)));
             self.crons.due.extend(again.map(|at| (at, service.clone())));
             let slots = self.view.slots_of_runs(&service, &judged.touched);
-            slots.into_iter().for_each(|slot| self.schedule.mark(ReplicaKey { service: service.clone(), slot }));
-            self.mark_own(|replica| replica.service == service);
+            slots.into_iter().for_each(|slot| self.scheduler.mark(ReplicaKey { service: service.clone(), slot }));
+            self.scheduler.mark_own(&self.owned, |replica| replica.service == service);
         }
     }
 }

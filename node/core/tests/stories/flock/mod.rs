@@ -8,10 +8,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use dunlin_core::Node;
 use dunlin_core::contract::{
-    Ack, Adopted, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output, Outputs,
+    Ack, Adopted, AtHand, DriverCommand, DriverEvent, Event, Exit, FetchOutcome, Input, NodeConfig, Output, Outputs,
     ProbeOutcome, Reply, Request, RequestId, RouteReport, StartFailure, StartSpec,
 };
-use dunlin_core::poison::AtHand;
 use dunlin_core::query::{self, AllocationRow};
 use dunlin_gossip::contract::{
     Boot, FrameClass, GossipEvent, GossipInput, GossipOutput, INITIAL_CREDIT, LinkId, PersistOp, REMOVED,

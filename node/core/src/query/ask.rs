@@ -1,4 +1,5 @@
-//! Why a replica is where it is: each node's rank and score, or the rule that keeps it off.
+//! Questions about placement. This module explains why a replica is where it is: each node's rank and score, or the rule
+//! that excludes it. The answers about deploys and changes of nodes come from `forecast`.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -12,15 +13,15 @@ use dunlin_gossip::model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{due, index_of, refused_lately, scene, untaken};
 use crate::allocation::learn::{first, learns};
 use crate::contract::{Problem, ServiceProblem};
 use crate::engine::Node;
+use crate::forecast::misses::{miss, whereabouts};
+pub use crate::forecast::{Change, Headroom, Move, Planned, Supposed, plan, suppose};
+use crate::forecast::{due, index_of, refused_lately, scene, untaken};
 use crate::placement::preempt::price;
 use crate::placement::rank::{rank, replica_hash};
 use crate::placement::{Candidate, Ground, Misfit, Score, Terms, Waiting, attribute, request_text};
-use crate::query::miss::miss;
-use crate::query::volumes::whereabouts;
 use crate::rollout::dependency;
 use crate::text::{bytes, cpus, node_name, replica_text};
 use crate::view::{InForce, View};

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::engine::Node;
+use crate::snapshot::Snapshot;
 use crate::text::node_name;
 use crate::view::{merged_orders, merged_rollout};
 
@@ -71,36 +71,14 @@ pub struct FieldRow {
     pub here: Option<String>,
 }
 
-/// All conflicts, in the order of their registers.
-#[must_use]
-pub fn conflicts(node: &Node) -> Vec<ConflictRow> {
-    node.gossip().state().conflicts().filter_map(|(winner, siblings)| row(node, winner, siblings)).collect()
-}
-
-impl Node {
-    /// What is in conflict about one register, if anything is.
-    pub(crate) fn conflict_about(&self, id: &RecordId) -> Option<ConflictRow> {
-        let state = self.gossip.state();
-        row(self, state.value(id)?, state.siblings(id))
-    }
-}
-
-/// The register of a conflict by its name in [`ConflictRow::what`], or without the stack where that is unambiguous.
-#[must_use]
-pub fn conflict_named(node: &Node, text: &str) -> Vec<(String, RecordId)> {
-    let named = |winner: &Record| (what(node, winner.id()), winner.id().clone());
-    let state = node.gossip().state();
-    let real = state.conflicts().filter(|(winner, siblings)| row(node, winner, siblings).is_some());
-    let all: Vec<(String, RecordId)> = real.map(|(winner, _)| named(winner)).collect();
-    let exact: Vec<_> = all.iter().filter(|(name, _)| name == text).cloned().collect();
-    if !exact.is_empty() {
-        return exact;
-    }
-    all.into_iter().filter(|(name, _)| name.split_once('/').is_some_and(|(_, service)| service == text)).collect()
+/// The conflict about one register, if it has one.
+pub(crate) fn about(cluster: Snapshot<'_>, id: &RecordId) -> Option<ConflictRow> {
+    let state = cluster.gossip.state();
+    row(cluster, state.value(id)?, state.siblings(id))
 }
 
 /// The versions of a register: of equal values the newest only.
-fn row(node: &Node, winner: &Record, siblings: &[Record]) -> Option<ConflictRow> {
+pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -> Option<ConflictRow> {
     // The service network merges its registers by itself.
     if matches!(winner.id().kind, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) {
         return None;
@@ -109,7 +87,7 @@ fn row(node: &Node, winner: &Record, siblings: &[Record]) -> Option<ConflictRow>
         Kind::NODE_ORDERS => merged_orders(siblings).map(ordered),
         Kind::ROLLOUT => {
             let service = RecordId::new(Class::ManyWriters, Kind::SERVICE, &winner.id().key);
-            merged_rollout(siblings, node.gossip().state().value(&service)).map(|(_, rollout)| way(&rollout))
+            merged_rollout(siblings, cluster.gossip.state().value(&service)).map(|(_, rollout)| way(&rollout))
         }
         _ => None,
     };
@@ -135,8 +113,8 @@ fn row(node: &Node, winner: &Record, siblings: &[Record]) -> Option<ConflictRow>
     let is_whole = merged.as_ref().is_none_or(|merged| *merged == own);
     let force = merged.unwrap_or(own);
     let is_in_force = |record: &Record| is_whole && record == in_force;
-    let versions = newest_first.iter().map(|record| version(node, record, is_in_force(record), &force)).collect();
-    Some(ConflictRow { what: what(node, winner.id()), kind: kind(winner.id().kind), versions })
+    let versions = newest_first.iter().map(|record| version(cluster, record, is_in_force(record), &force)).collect();
+    Some(ConflictRow { what: what(cluster, winner.id()), kind: kind(winner.id().kind), versions })
 }
 
 fn in_force_manifest(siblings: &[Record]) -> Option<&Record> {
@@ -189,7 +167,7 @@ fn meaning(record: &Record, anew: u64) -> Option<Vec<u8>> {
     Some(payload.to_vec())
 }
 
-fn version(node: &Node, record: &Record, in_force: bool, force: &BTreeMap<String, String>) -> VersionRow {
+fn version(cluster: Snapshot<'_>, record: &Record, in_force: bool, force: &BTreeMap<String, String>) -> VersionRow {
     let author = record.author().map(|actor| actor.node);
     let own = fields(record);
     let names: BTreeSet<&String> = force.keys().chain(own.keys()).filter(|_| record.payload().is_some()).collect();
@@ -203,7 +181,7 @@ fn version(node: &Node, record: &Record, in_force: bool, force: &BTreeMap<String
         in_force,
         removed: record.payload().is_none(),
         author: record.asker().to_string(),
-        node: author.map_or_else(String::new, |id| node_name(node.view(), id)),
+        node: author.map_or_else(String::new, |id| node_name(cluster.view, id)),
         node_id: author.map_or_else(String::new, |id| id.to_string()),
         hlc: record.hlc().0,
         at_ms: record.hlc().wall().0,
@@ -211,9 +189,9 @@ fn version(node: &Node, record: &Record, in_force: bool, force: &BTreeMap<String
     }
 }
 
-fn what(node: &Node, id: &RecordId) -> String {
+pub(crate) fn what(cluster: Snapshot<'_>, id: &RecordId) -> String {
     if let Some(about) = id.ordered_node() {
-        return alloc::format!("node:{}", node_name(node.view(), about));
+        return alloc::format!("node:{}", node_name(cluster.view, about));
     }
     match id.kind {
         Kind::STACK | Kind::SERVICE | Kind::WAVE | Kind::STAGED => String::from_utf8_lossy(&id.key).into_owned(),

@@ -1,10 +1,11 @@
-//! Placement, asked instead of done: why is a replica where it is, where would a file's replicas go, what would move if.
+//! Predicts placement: where a deploy's replicas would go, and what would move if nodes changed.
 //!
-//! Answers come from the very functions by which nodes decide, over the replicated part of the view alone: equal views give
-//! equal answers on every node. Nothing here changes anything.
+//! A forecast runs the functions by which nodes decide, on a copy of the replicated view. Equal views give equal answers on
+//! every node. Deploys take their warnings from here, and `query` its answers.
 
-mod explain;
+pub(crate) mod misses;
 mod plan;
+pub(crate) mod ports;
 mod turns;
 mod whatif;
 
@@ -20,18 +21,16 @@ use dunlin_gossip::time::Instant;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-pub use explain::{CandidateRow, Explained, Taken, explain, explain_at};
 pub(crate) use plan::warnings_of;
 pub use plan::{Planned, plan};
 pub use whatif::{Change, Supposed, suppose};
 
-use super::miss::Tally;
-use super::volumes::whereabouts;
 use crate::placement::preempt::{MAX_AT_ONCE, Preemption, Search, Tenant};
 use crate::placement::{Candidate, Ground, Misfit, Scene, Waiting, order_key};
 use crate::rollout::Turns;
 use crate::text::{node_name, replica_text};
 use crate::view::{InForce, View};
+use misses::{Tally, whereabouts};
 use turns::Rolling;
 
 /// A replica that would go somewhere, or nowhere.
@@ -71,7 +70,7 @@ pub struct Headroom {
 }
 
 /// Replicas that should run and of which nobody takes care, as far as nodes could decide it: the same on every node.
-fn untaken(view: &View) -> BTreeMap<ReplicaKey, InForce> {
+pub(crate) fn untaken(view: &View) -> BTreeMap<ReplicaKey, InForce> {
     let mut open = BTreeMap::new();
     let candidates = view.candidates();
     for (key, force) in view.services() {
@@ -89,7 +88,7 @@ fn untaken(view: &View) -> BTreeMap<ReplicaKey, InForce> {
 }
 
 /// What is lost before its turn in a rollout has come is to run as it was, as nodes that take it over see to it.
-pub(super) fn keep_old(view: &View, open: &mut BTreeMap<ReplicaKey, InForce>, is_lost: impl Fn(&ReplicaKey) -> bool) {
+pub(crate) fn keep_old(view: &View, open: &mut BTreeMap<ReplicaKey, InForce>, is_lost: impl Fn(&ReplicaKey) -> bool) {
     let (mut turns, mut old) = (BTreeMap::<&ServiceKey, u32>::new(), BTreeMap::new());
     for (replica, force) in open {
         let (service, Slot::Number(slot)) = (&replica.service, replica.slot) else { continue };
@@ -105,7 +104,7 @@ pub(super) fn keep_old(view: &View, open: &mut BTreeMap<ReplicaKey, InForce>, is
 }
 
 /// The same of one replica of which this is in force: as what it would be started now.
-fn due(view: &View, replica: &ReplicaKey, force: &InForce) -> InForce {
+pub(crate) fn due(view: &View, replica: &ReplicaKey, force: &InForce) -> InForce {
     let mut open = BTreeMap::from([(replica.clone(), force.clone())]);
     keep_old(view, &mut open, |_| true);
     open.pop_first().map_or_else(|| force.clone(), |(_, force)| force)
@@ -370,12 +369,12 @@ fn refusals_of(view: &View, replica: &ReplicaKey) -> BTreeMap<NodeId, String> {
     view.wanted(replica).map(|force| view.refused_lately(replica, force.revision)).unwrap_or_default()
 }
 
-fn refused_lately(words: &str) -> String {
+pub(crate) fn refused_lately(words: &str) -> String {
     alloc::format!("{}: {words}", Misfit::Refused)
 }
 
 /// Who refused each of these replicas lately: as [`refusals_of`], but all of a service's refusals are looked at once.
-pub(super) fn refusals<'a>(view: &View, open: &'a BTreeMap<ReplicaKey, InForce>) -> Vec<Arc<[NodeId]>> {
+pub(crate) fn refusals<'a>(view: &View, open: &'a BTreeMap<ReplicaKey, InForce>) -> Vec<Arc<[NodeId]>> {
     // Those that are over, too: each node tells that by its own clock.
     let (mut not_starting, ever) = (BTreeMap::new(), Instant::ZERO);
     let by = |(replica, force): (&'a ReplicaKey, &'a InForce)| {
@@ -387,17 +386,17 @@ pub(super) fn refusals<'a>(view: &View, open: &'a BTreeMap<ReplicaKey, InForce>)
 }
 
 /// What waits, ready to be placed.
-pub(super) fn waiting<'a>(open: &'a BTreeMap<ReplicaKey, InForce>, refused: &'a [Arc<[NodeId]>]) -> Vec<Waiting<'a>> {
+pub(crate) fn waiting<'a>(open: &'a BTreeMap<ReplicaKey, InForce>, refused: &'a [Arc<[NodeId]>]) -> Vec<Waiting<'a>> {
     let pairs = open.iter().zip(refused);
     pairs.map(|((replica, force), by)| Waiting { replica, spec: &force.service.spec, refused_by: by }).collect()
 }
 
 /// A candidate's index; a view has them in the order of their ids.
-pub(super) fn index_of(nodes: &[Candidate<'_>], node: NodeId) -> Option<usize> {
+pub(crate) fn index_of(nodes: &[Candidate<'_>], node: NodeId) -> Option<usize> {
     nodes.binary_search_by_key(&node, |candidate| candidate.node).ok()
 }
 
 /// The ground of a view.
-fn scene<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::Mix) -> Ground<'a> {
+pub(crate) fn scene<'a>(nodes: &'a [Candidate<'a>], mix: &'a crate::placement::Mix) -> Ground<'a> {
     Ground::new(Scene { nodes, mix })
 }

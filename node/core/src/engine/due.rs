@@ -6,13 +6,14 @@
 
 use dunlin_gossip::time::{Instant, Wall};
 
+use super::Node;
 use crate::allocation::earliest;
 use crate::contract::Outputs;
-use crate::engine::Node;
+use crate::snapshot::snapshot;
 
 impl Node {
     /// One slice of everything that is due; `busy` if that may be more than own allocations.
-    pub(crate) fn work(&mut self, busy: bool, now: Instant, wall: Wall, out: &mut Outputs) {
+    pub(super) fn work(&mut self, busy: bool, now: Instant, wall: Wall, out: &mut Outputs) {
         self.start_timers(now);
         self.watch_flaps(wall);
         self.own_timers(now, wall, out);
@@ -31,25 +32,26 @@ impl Node {
         // Before a node has found what it runs, and once it accepts nothing more, some deadlines count for nothing.
         let is_ordinary = self.start.is_adopted() && !self.failed && !self.left && self.leaving.is_none();
         // A change of an own allocation marks its replica, or is staged; a turn may have come by what was planned last.
-        let is_done = !self.schedule.has_dirty() && self.owned.staged.is_empty() && !self.is_merge_due();
+        let is_done = !self.scheduler.has_marked() && self.owned.staged.is_empty() && !self.is_merge_due();
         // The wall clock may be set at any moment; waves are judged, and homes given up, whenever there is work.
-        let is_settled = self.owned.vacant.is_empty() && self.owned.occupied.is_empty();
-        let is_timed = !self.draining.has_deadline() && self.waves.is_empty() && is_settled;
+        let is_timed = !self.scheduler.draining().has_deadline() && self.waves.is_empty() && self.homes.is_settled();
         is_ordinary && is_done && is_timed && self.is_network_at_rest()
     }
 
     fn work_on(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         self.merge_contested(now, wall);
-        self.tell_moved_in(now, wall);
-        self.move_out(now, wall);
-        self.rollout_timers(now);
+        self.update_homes(now, wall);
+        self.scheduler.advance_rollouts(snapshot!(self), now);
         self.tend_crons(wall);
-        self.schedule.run_sweep(now);
-        self.watch_drain(now, wall);
-        self.watch_share_orders(now, wall);
-        self.examine_dirty(now, wall, out);
+        if self.scheduler.run_timers(snapshot!(self), now, wall) {
+            self.hurry(now);
+        }
+        if let Some(epoch) = self.rebalancer.follow_orders(snapshot!(self), now, wall) {
+            self.announce_rebalance(Some(epoch));
+        }
+        self.examine_marked(now, wall, out);
         self.claim_due(now, wall, out);
-        self.tend_share(now, wall, out);
+        self.rebalance(now, wall, out);
         self.tend_majority(now, wall, out);
         self.tend_jobs(now, wall);
         self.tend_waves(now, wall);
@@ -63,7 +65,7 @@ impl Node {
     }
 
     /// Tells what came of a call, and notes when there is more to do.
-    pub(crate) fn finish(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+    pub(super) fn finish(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
         self.answer(now, wall, out);
         self.names.flush(&self.view, now, out);
         self.log.flush(self.me, wall, out);
@@ -77,24 +79,22 @@ impl Node {
     fn next_but_own(&self, now: Instant, wall: Wall) -> Option<Instant> {
         // Only what this node can do anything about may ask for an immediate deadline.
         let unpublished = !self.owned.staged.is_empty() && !self.failed && !self.left;
-        let work_left = (self.start.is_adopted() && (self.schedule.has_dirty() || unpublished)).then_some(now);
-        let waiting = if self.may_claim(now) { self.schedule.next_due() } else { None };
+        let work_left = (self.start.is_adopted() && (self.scheduler.has_marked() || unpublished)).then_some(now);
         let leaving = self.leaving.as_ref().filter(|_| !self.left).map(|leaving| leaving.deadline);
         let deadlines = [
             work_left,
             self.is_merge_due().then_some(now),
-            waiting,
-            self.schedule.next_sweep(),
-            self.schedule.turns.next_due(),
+            self.scheduler.next_deadline(self.may_claim(now)),
             self.start.next(),
             self.acks.next(),
             self.names.next(now),
             self.tokens.look_at.filter(|_| !self.failed && !self.left),
-            self.waves.next(),
+            self.waves.next_deadline(),
             self.majority.next().filter(|_| self.start.is_adopted() && !self.left),
             self.orders_at.filter(|_| !self.failed && self.leaving.is_none()),
-            self.draining.next(),
-            self.share.look_at.filter(|_| self.start.is_adopted() && !self.failed && self.leaving.is_none()),
+            self.rebalancer
+                .next_deadline()
+                .filter(|_| self.start.is_adopted() && !self.failed && self.leaving.is_none()),
             self.jobs.next().filter(|_| self.start.is_adopted() && !self.failed && self.leaving.is_none()),
             self.crons.next(now, wall),
             self.network_deadline(now),

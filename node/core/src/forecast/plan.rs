@@ -16,13 +16,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::turns::{Rolling, one_by_one, replaced};
-use super::{Headroom, Move, Seeking, headroom, outvoted, placed, refusals, scene, untaken, waiting};
+use super::{Headroom, Move, Seeking, headroom, outvoted, placed, ports, refusals, scene, untaken, waiting};
 use crate::contract::Problem;
 use crate::network;
 use crate::nodes::drain::at_a_time;
 use crate::placement::ordered_off;
 use crate::placement::preempt::Preemption;
-use crate::query::ports;
 use crate::requests::validate;
 use crate::rollout::paused;
 use crate::text::{node_name, replica_text};

@@ -1,57 +1,72 @@
-//! What has to be looked at again once something is known, or known otherwise: of a node, and of everything at a boot.
-//! And what people have to look at: writes that lost against others of the same moment.
-//!
-//! Never: a decision. What is marked here is judged by `takeover`, in its turn and in bounded slices.
+//! Logs what people have to know and no decision depends on: conflicts, skipped records, nodes that flap.
 
-use alloc::vec::Vec;
+use alloc::string::String;
 
-use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::id::NodeId;
-use dunlin_gossip::time::Instant;
-use dunlin_gossip::wire::{Class, Kind, Record, RecordId};
+use dunlin_gossip::model::Flaps;
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{Class, Grasp, Kind, Record, RecordId};
 
-use crate::contract::Outputs;
-use crate::engine::Node;
-use crate::query::{ConflictRow, FieldRow};
+use super::Node;
+use crate::claims::holddown;
+use crate::conflicts::{self, ConflictRow, FieldRow};
+use crate::contract::{NodeEvent, Outputs};
+use crate::text::register_text;
 
 /// What it costs to look at one of the values of a contested register, of which each field is compared (a guess).
 const LOOK: u64 = 10;
 
 impl Node {
-    /// Looks again at everything that a node claims.
-    pub(crate) fn mark_node(&mut self, node: NodeId, now: Instant, out: &mut Outputs) {
-        let Some(known) = self.view.nodes().get(&node).filter(|known| !known.allocations.is_empty()) else { return };
-        out.cost += known.allocations.len() as u64;
-        let mut services = Vec::with_capacity(known.allocations.len());
-        for alloc in known.allocations.values() {
-            let replica = self.view.shared(&alloc.replica);
-            if alloc.ready && !planted(Bug::MemberChangeUntold) {
-                self.names.place(&replica, node);
-            }
-            services.push(replica.service.clone());
-            self.schedule.mark(replica);
+    /// Counts a flap in the header when other nodes have told this one that they had declared it down.
+    pub(super) fn watch_flaps(&mut self, wall: Wall) {
+        let told = self.gossip.flaps();
+        if core::mem::replace(&mut self.flaps, told) < told {
+            let before = self.config.header.flaps;
+            self.config.header.flaps = holddown::once_more(before, wall);
+            self.restate_header();
+            self.tell_flaps(self.me, before, wall);
         }
-        services.sort_unstable();
-        services.dedup();
-        // What runs there counts for the turns of a rollout, and of a drain, only while its claims stand.
-        self.mark_turns_of(|service| services.binary_search(service).is_ok());
-        services.iter().for_each(|service| self.mark_leaving(service, now));
     }
 
-    /// What runs here and nobody wants is kept while part of its stack's deploy is missing. The record that makes it whole may
-    /// change nothing else, so each that could looks again.
-    pub(crate) fn mark_unwanted(&mut self, changed: &RecordId) {
-        if !matches!(changed.kind, Kind::STACK | Kind::SERVICE | Kind::ROLLOUT) {
+    /// Logs that a node is held down, if its flaps differ from `before`.
+    pub(super) fn tell_flaps(&mut self, node: NodeId, before: Flaps, wall: Wall) {
+        let flaps = holddown::flaps_of(&self.view, node);
+        if let Some(hold) = holddown::current_hold(flaps, wall).filter(|_| flaps != before) {
+            self.log.node(node, NodeEvent::Flapping { count: flaps.count, hold });
+        }
+    }
+
+    /// A record's meaning is not understood here.
+    pub(super) fn unreadable(&mut self, id: &RecordId) {
+        self.log.node(
+            self.me,
+            NodeEvent::RecordUnreadable { record: id.clone(), version: self.config.header.version.clone() },
+        );
+    }
+
+    /// A record is left out.
+    pub(super) fn left_out(&mut self, id: &RecordId) {
+        self.log.node(
+            self.me,
+            NodeEvent::RecordPoisoned { record: register_text(id), version: self.config.header.version.clone() },
+        );
+    }
+
+    /// A service is run without the fields that this version does not know: whoever reads this node's log shall know it.
+    pub(super) fn tell_of_foreign_fields(&mut self, id: &RecordId) {
+        if id.kind != Kind::SERVICE {
             return;
         }
-        let Self { owned, view, schedule, .. } = self;
-        let own = owned.map.values().map(|own| &own.record.replica);
-        let unwanted = own.filter(|replica| view.wanted(replica).is_none());
-        unwanted.for_each(|replica| schedule.mark(replica.clone()));
+        let Some(record) = self.gossip.state().value(id) else { return };
+        if self.config.wire.grasp(record) != Grasp::Part {
+            return;
+        }
+        let service = String::from_utf8_lossy(&id.key).into_owned();
+        self.log.node(self.me, NodeEvent::UnknownFields { service, version: self.config.header.version.clone() });
     }
 
     /// Notes whether a register of which people should know holds values that differ.
-    pub(crate) fn mark_contested(&mut self, changed: &RecordId) {
+    pub(super) fn mark_contested(&mut self, changed: &RecordId) {
         let is_of_people = matches!(
             changed.kind,
             Kind::STACK | Kind::SERVICE | Kind::ROLLOUT | Kind::WAVE | Kind::STAGED | Kind::NODE_ORDERS | Kind::VOLUME
@@ -64,7 +79,7 @@ impl Node {
     }
 
     /// Tells of each register in which a write lost, once, also where all that it holds came at once.
-    pub(crate) fn tell_conflicts(&mut self, out: &mut Outputs) {
+    pub(super) fn tell_conflicts(&mut self, out: &mut Outputs) {
         if !self.log.has_contested() {
             return;
         }
@@ -75,19 +90,8 @@ impl Node {
         }
         for id in contested {
             out.cost += LOOK * self.gossip.state().siblings(&id).len() as u64;
-            if let Some(row) = self.conflict_about(&id).filter(has_loser) {
+            if let Some(row) = conflicts::about(self.snapshot(), &id).filter(has_loser) {
                 self.log.conflict(id, &row.what);
-            }
-        }
-    }
-
-    /// Everything that the disk told: names, and replicas that need an owner.
-    pub(crate) fn look_at_all(&mut self) {
-        self.view.untaken().into_iter().for_each(|replica| self.schedule.mark(replica));
-        self.view.services().keys().for_each(|service| self.names.service(service));
-        for (node, known) in self.view.nodes() {
-            if known.header.is_some() {
-                self.names.node(*node);
             }
         }
     }
@@ -110,6 +114,7 @@ fn has_loser(conflict: &ConflictRow) -> bool {
 mod tests {
     use alloc::collections::BTreeMap;
     use alloc::string::ToString;
+    use alloc::vec::Vec;
 
     use dunlin_gossip::hlc::Hlc;
     use dunlin_gossip::id::{Actor, Generation};

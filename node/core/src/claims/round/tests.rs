@@ -11,13 +11,13 @@ use dunlin_gossip::model::{
 use dunlin_gossip::time::Instant;
 use dunlin_gossip::wire::{self, Context, Record, RecordId, codec};
 
-use crate::claims::rules;
+use crate::claims::{Scheduler, rules};
 use crate::test_node::{WALL, alone};
 use crate::view::InForce;
 
 /// A plan finds out what it must know of a specification once for each place in memory.
 #[test]
-fn what_waits_at_an_old_revision_shares_one_specification() {
+fn replicas_waiting_at_an_old_revision_share_one_specification() {
     let (stack, name) = (StackName::new("shop").expect("a name"), ServiceName::new("web").expect("a name"));
     let service = ServiceKey { stack, service: name };
     let of = |program| Service { mode: Mode::Replicated(4), spec: ServiceSpec::bare(Workload::program(program)) };
@@ -36,8 +36,8 @@ fn what_waits_at_an_old_revision_shares_one_specification() {
         let (id, claim) = rules::first(lost.node, replica, &before, Vec::new(), Vec::new(), Epoch(1), WALL);
         node.view.set_allocation(lost.node, id, Some(Arc::new(claim)));
     }
-    let open = node.still_open(replicas, Instant::ZERO, now);
-    let waiting = open.iter().map(|(_, force, _)| force).filter(|force| force.revision == old);
+    let open = Scheduler::default().select_unowned(node.snapshot(), replicas, Instant::ZERO, true, now);
+    let waiting = open.iter().map(|unowned| &unowned.force).filter(|force| force.revision == old);
     let waiting: Vec<&Arc<Service>> = waiting.map(|force| &force.service).collect();
     assert_eq!((open.len(), waiting.len()), (4, 3), "the turn of the first has come");
     assert!(waiting.windows(2).all(|pair| Arc::ptr_eq(pair[0], pair[1])));

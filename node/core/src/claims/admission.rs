@@ -1,0 +1,122 @@
+//! Checks that a claim fits on this node, and chooses its ports, devices and epoch.
+//!
+//! A plan goes by what all nodes know. Admission has the last word: it goes by what this node really holds.
+
+use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{AllocId, DeviceHold, Epoch, Phase, PublishedPort, ReplicaKey, Resources};
+use dunlin_gossip::time::{Instant, Wall};
+
+use super::judge::has_ended;
+use super::{ports, rules};
+use crate::allocation::{Claimed, Own, learn};
+use crate::placement::{Room, device};
+use crate::poison;
+use crate::rollout::failure;
+use crate::snapshot::Snapshot;
+use crate::storage::homes::keeps_data;
+use crate::view::{InForce, held, offered};
+
+/// A claim that this node wants to make.
+#[derive(Clone, Copy)]
+pub(crate) struct NewClaim<'a> {
+    pub(crate) replica: &'a ReplicaKey,
+    pub(crate) force: &'a InForce,
+    /// Own allocations whose room, ports and devices it gets. It starts when they have ended.
+    pub(crate) replaces: &'a [AllocId],
+}
+
+/// What an admitted claim gets.
+pub(crate) struct Grant {
+    pub(crate) epoch: Epoch,
+    ports: Vec<PublishedPort>,
+    devices: Vec<DeviceHold>,
+    /// What other claims leave of this node's resources.
+    free: Resources,
+}
+
+/// Why a claim does not fit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Rejection {
+    /// An anti-affinity or the limit of replicas per node forbids it.
+    Excluded,
+    NoRoom,
+    NoDevice,
+    NoPort,
+}
+
+impl NewClaim<'_> {
+    /// Admits the claim if it fits.
+    pub(crate) fn admit(self, cluster: Snapshot<'_>, wall: Wall) -> Result<Grant, Rejection> {
+        let (Self { replica, force, replaces }, Snapshot { me, config, view, .. }) = (self, cluster);
+        config.at_hand.take(force.record);
+        poison::panic_if_poisoned_for_tests(&force.service, "act");
+        if self.is_excluded(cluster) {
+            return Err(Rejection::Excluded);
+        }
+        let (spec, mine) = (&force.service.spec, view.nodes().get(&me));
+        let replaced = || replaces.iter().filter_map(|id| view.allocation(me, *id));
+        let freed = replaced().fold(Room::default(), |sum, alloc| sum.plus(&held(alloc)));
+        let reserved = mine.map_or_else(Room::default, |known| known.reserved).minus(&freed);
+        if !offered(&config.header).holds(&reserved.plus(&Room::needed(spec))) {
+            return Err(Rejection::NoRoom);
+        }
+        let mut units = mine.map(|known| known.units().to_vec()).unwrap_or_default();
+        replaced().filter_map(|alloc| alloc.held.as_ref()).for_each(|held| device::give(&mut units, &held.devices));
+        let devices =
+            device::choose(&spec.placing.devices, &config.header.supply, &units).ok_or(Rejection::NoDevice)?;
+        let others = cluster.owned.map.iter().filter(|(id, own)| !replaces.contains(id) && !has_ended(&own.record));
+        let taken =
+            others.flat_map(|(_, own)| own.record.ports.iter().map(|port| (port.protocol, port.outer))).collect();
+        let ports = ports::choose(spec, replica, me, &config.port_range, &taken, &BTreeSet::new());
+        let ports = ports.map_err(|_| Rejection::NoPort)?;
+        // A job's claim counts only if it is younger than the deploy, whose node may have a clock that is ahead.
+        let deployed = force.service.mode.job().map_or(Hlc(0), |job| job.since.max(job.again));
+        let hlc = cluster.gossip.state().clock().max(Hlc::from_wall(wall)).max(deployed);
+        let epoch = rules::next_epoch(hlc, view.highest_epoch(replica));
+        Ok(Grant { epoch, ports, devices, free: offered(&config.header).minus(&reserved).base })
+    }
+
+    /// Builds the allocation of an admitted claim.
+    pub(crate) fn allocate(self, cluster: Snapshot<'_>, grant: Grant, now: Instant, wall: Wall) -> (AllocId, Own) {
+        let Self { replica, force, .. } = self;
+        let (id, record) = rules::first(cluster.me, replica, force, grant.ports, grant.devices, grant.epoch, wall);
+        let claimed = if planted(Bug::StartedBeforeDisk) { Claimed::Durable } else { Claimed::Staged };
+        let mut own = Own::new(record, Some(Arc::clone(&force.service)), claimed, now);
+        own.was_ready = failure::was_ready_at(cluster, replica, force.revision);
+        own.reserve(learn::first(cluster.view, &replica.service, &force.service.spec, grant.free));
+        own.after = self.predecessors(cluster);
+        (id, own)
+    }
+
+    /// True if own allocations exclude the replica. No plan gives a node two replicas that exclude each other, but a
+    /// node may take both after their planned nodes did not.
+    fn is_excluded(self, cluster: Snapshot<'_>) -> bool {
+        let service = &self.replica.service;
+        let live =
+            cluster.owned.map.iter().filter(|(id, own)| own.record.phase.is_live() && !self.replaces.contains(id));
+        let mut others = live.map(|(_, own)| &own.record.replica).filter(|other| *other != self.replica);
+        let siblings = others.clone().filter(|other| other.service == *service).count();
+        let limit = self.force.service.spec.placing.max_per_node;
+        limit.is_some_and(|most| siblings >= usize::try_from(most).unwrap_or(usize::MAX))
+            || others.any(|other| cluster.view.are_apart(service, &other.service))
+    }
+
+    /// The own allocations that must end before this one starts: those that it replaces, and those that an older claim
+    /// on the replica was waiting for. A replica with data also waits for its stopping runs, so that two never write.
+    fn predecessors(self, cluster: Snapshot<'_>) -> BTreeSet<AllocId> {
+        let owned = &cluster.owned.map;
+        let older =
+            self.replaces.iter().filter_map(|id| owned.get(id)).filter(|own| own.record.replica == *self.replica);
+        let inherited = older.flat_map(|own| own.after.iter().copied());
+        let has_data = keeps_data(self.replica, &self.force.service.spec);
+        let runs = if has_data { cluster.own_of(self.replica) } else { Vec::new() };
+        let stopping =
+            runs.into_iter().filter(|id| owned.get(id).is_some_and(|own| own.record.phase == Phase::Stopping));
+        self.replaces.iter().copied().chain(inherited).chain(stopping).filter(|id| owned.contains_key(id)).collect()
+    }
+}

@@ -1,0 +1,333 @@
+//! Decides whether an own allocation stays, stops, or makes way for a new revision.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{
+    AllocId, Allocation, DriverKind, NodeOrders, Phase, Prefer, ReplicaKey, Resources, Service, ServiceSpec, Slot,
+    TaintEffect, UpdateOrder, Workload,
+};
+use dunlin_gossip::time::Instant;
+
+use super::rules::{self, ClaimView};
+use super::scheduler::Scheduler;
+use super::stand_in;
+use crate::allocation::Own;
+use crate::nodes::drain;
+use crate::placement::{self, Candidate, Ground, Misfit, Mix, Room, Scene, Waiting};
+use crate::poison;
+use crate::snapshot::Snapshot;
+use crate::text::node_name;
+use crate::view::{InForce, is_lone};
+
+/// Why an allocation stops whose node cannot claim the next revision.
+pub(crate) const CANNOT_REPLACE: &str = "the new revision cannot start here";
+
+/// What to do with an own allocation.
+pub(crate) enum Judgement {
+    Keep,
+    /// Keep it, and ask the driver for the image of this revision.
+    FetchImage(InForce),
+    /// Stop it, for this reason.
+    Stop(String),
+    /// Stop it, because this other node has the better claim on the replica.
+    Yield(NodeId),
+    /// Claim this revision here and stop the old one. The new one starts when the old one has ended.
+    Replace(InForce),
+}
+
+fn stop(reason: &str) -> Judgement {
+    Judgement::Stop(reason.to_string())
+}
+
+/// What other claims on the same replica mean for an own allocation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rivals {
+    None,
+    /// The claim of this node wins against ours.
+    Winner(NodeId),
+    /// The new revision is claimed and not ready yet.
+    SuccessorStarting,
+    SuccessorReady,
+}
+
+impl Scheduler {
+    /// Judges an own allocation. `leaving` is the reason why this node leaves the cluster, if it does.
+    pub(crate) fn judge(
+        &mut self,
+        cluster: Snapshot<'_>,
+        id: AllocId,
+        leaving: Option<&str>,
+        now: Instant,
+    ) -> Judgement {
+        let Some(own) = cluster.owned.map.get(&id) else { return Judgement::Keep };
+        let (record, replica) = (&own.record, &own.record.replica);
+        if let Some(peer) = cluster.owned.lost_peer(own) {
+            return Judgement::Stop(format!("its peer {peer} has ended on this node"));
+        }
+        if record.phase == Phase::Stopping {
+            return Judgement::Keep;
+        }
+        if let Some(reason) = leaving {
+            return stop(reason);
+        }
+        let Some(force) = cluster.view.wanted(replica) else { return self.judge_unwanted(cluster, record) };
+        cluster.config.at_hand.take(force.record);
+        poison::panic_if_poisoned_for_tests(&force.service, "act");
+        if let Some(judgement) = judge_job(cluster, record, force) {
+            return judgement;
+        }
+        let is_current = record.revision == force.revision;
+        if has_ended(record) && (is_current || cluster.view.awaited(&replica.service).is_some()) {
+            return Judgement::Keep;
+        }
+        if let Some(misfit) = cannot_stay(cluster, replica, binding_spec(own, force)) {
+            return Judgement::Stop(misfit.to_string());
+        }
+        let is_drained = cluster.view.is_drained(cluster.me);
+        if is_drained && let Some(judgement) = self.judge_drained(cluster, record, force) {
+            return judgement;
+        }
+        match find_rivals(cluster, (id, own), force, now) {
+            Rivals::Winner(node) => Judgement::Yield(node),
+            Rivals::SuccessorReady => stop("the new revision is ready elsewhere"),
+            Rivals::None | Rivals::SuccessorStarting if is_current || is_drained => Judgement::Keep,
+            Rivals::None => self.judge_outdated(cluster, (id, own), force, false, now),
+            Rivals::SuccessorStarting => self.judge_outdated(cluster, (id, own), force, true, now),
+        }
+    }
+
+    /// Judges an allocation whose slot is not wanted.
+    fn judge_unwanted(&mut self, cluster: Snapshot<'_>, record: &Allocation) -> Judgement {
+        let may_stay = |spec: &ServiceSpec| cannot_stay(cluster, &record.replica, spec).is_none();
+        if stand_in::must_stand_in(cluster, record, may_stay) {
+            self.stand_ins.insert(record.replica.clone());
+            return Judgement::Keep;
+        }
+        // A deploy that is unreadable, incomplete or not copied yet is no reason to stop anything.
+        let is_known = cluster.view.understands(&record.replica.service.stack) && !cluster.gossip.owes_copy();
+        if is_known { stop("no longer wanted") } else { Judgement::Keep }
+    }
+
+    /// Judges an allocation while this node is drained. None if the drain does not stop it yet.
+    fn judge_drained(&self, cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
+        let is_overdue = self.draining.is_overdue();
+        if force.service.mode.job().is_some() && record.phase != Phase::Pending && !is_overdue {
+            return None;
+        }
+        if matches!(record.replica.slot, Slot::Node(_)) {
+            return Some(stop("its node is drained"));
+        }
+        if is_overdue {
+            return Some(stop("its node is drained, and the deadline has passed"));
+        }
+        if !record.phase.is_live() || planted(Bug::DrainedAtOnce) {
+            return Some(stop("its node is drained"));
+        }
+        // A replica that must run alone, or that serves nobody, does not wait until its successor is ready.
+        let goes_first = matches!(force.service.spec.prefer, Prefer::New | Prefer::Majority) || !record.ready;
+        let (node, _) = drain::successors(cluster.view, &record.replica).find(|(_, other)| {
+            // An old revision does not succeed the current one.
+            (other.revision == force.revision || record.revision != force.revision) && (other.ready || goes_first)
+        })?;
+        Some(Judgement::Stop(format!("its node is drained, and {} has it", node_name(cluster.view, node))))
+    }
+
+    /// Judges an allocation of an old revision. `has_successor` tells whether the new revision is claimed already.
+    fn judge_outdated(
+        &mut self,
+        cluster: Snapshot<'_>,
+        (id, own): (AllocId, &Own),
+        force: &InForce,
+        has_successor: bool,
+        now: Instant,
+    ) -> Judgement {
+        let replica = &own.record.replica;
+        if !has_ended(&own.record) {
+            if starts_beside(cluster, id, replica, &force.service.spec, has_successor)
+                || !self.turns.has_turn(cluster.view, replica, force, now)
+            {
+                return Judgement::Keep;
+            }
+            if let Some(judgement) = wait_for_image(cluster, own, force, has_successor) {
+                return judgement;
+            }
+        }
+        if has_successor {
+            stop("the new revision is claimed elsewhere")
+        } else if cluster.owned.outlasts_strays(id) {
+            Judgement::Keep
+        } else if cluster.owned.strays.is_empty() && affinities_allow(cluster, &own.record, force) {
+            Judgement::Replace(force.clone())
+        } else {
+            stop(CANNOT_REPLACE)
+        }
+    }
+}
+
+pub(super) const fn has_ended(record: &Allocation) -> bool {
+    matches!(record.phase, Phase::Exited | Phase::Failed)
+}
+
+/// Applies the rules for jobs. None if the ordinary rules decide.
+fn judge_job(cluster: Snapshot<'_>, record: &Allocation, force: &InForce) -> Option<Judgement> {
+    force.service.mode.job()?;
+    let (view, service) = (cluster.view, &record.replica.service);
+    let finished =
+        || view.finish(&record.replica).map(|end| Judgement::Stop(format!("{:?} has finished it", end.node)));
+    let Slot::Run(due, _) = record.replica.slot else {
+        if record.revision != force.revision || !view.is_of_this_run(record) {
+            return Some(stop("its job has begun anew"));
+        }
+        return if has_ended(record) { Some(Judgement::Keep) } else { finished() };
+    };
+    if has_ended(record) {
+        let is_past = view.is_past(service, due) && !view.is_open_run(service, due);
+        return Some(if is_past { stop("later runs have ended") } else { Judgement::Keep });
+    }
+    // A scheduled run that an earlier deploy began continues at its revision.
+    let continues = record.revision != force.revision && !view.is_drained(cluster.me);
+    finished()
+        .or_else(|| view.is_replaced(service, due).then(|| stop("a later run has come due")))
+        .or_else(|| continues.then_some(Judgement::Keep))
+}
+
+/// Compares an own allocation with the other live claims on its replica.
+fn find_rivals(cluster: Snapshot<'_>, (id, own): (AllocId, &Own), force: &InForce, now: Instant) -> Rivals {
+    let (view, record) = (cluster.view, &own.record);
+    // A disk that is slightly older than what peers know can bring a second claim of this very node.
+    let others = view.of_replica(&record.replica).filter(|(node, other_id, other)| {
+        (*node, *other_id) != (cluster.me, id) && other.phase.is_live() && view.counts(*node, &record.replica, force)
+    });
+    let claim = |node, alloc: &Allocation| {
+        let ready_once = if planted(Bug::LiveHealthDecides) { alloc.ready } else { alloc.ready_once };
+        ClaimView { epoch: alloc.epoch, node, ready_once }
+    };
+    let (mine, prefer) = (claim(cluster.me, record), preference(&force.service));
+    let (is_old, is_drained) = (record.revision != force.revision, view.is_drained(cluster.me));
+    let mut found = Rivals::None;
+    for (node, other_id, other) in others {
+        // Two old revisions count as equal: one of them runs while the rollout waits.
+        let is_same = other.revision == record.revision || (is_old && other.revision != force.revision);
+        // Between a drained node and its successor, the rules of the drain decide.
+        let is_rival = is_same && (view.is_drained(node) == is_drained || planted(Bug::DrainedStays));
+        let yields = || rules::yields((&mine, record.phase), (&claim(node, other), other.phase), prefer);
+        if is_rival && !own.is_to_relieve(node, other_id, now) && yields() {
+            return Rivals::Winner(node);
+        }
+        if is_old && other.revision == force.revision && found != Rivals::SuccessorReady {
+            found = if other.ready { Rivals::SuccessorReady } else { Rivals::SuccessorStarting };
+        }
+    }
+    found
+}
+
+/// Which of two claims stays. A job prefers the older one, which has less work left.
+fn preference(service: &Service) -> Prefer {
+    match service.spec.prefer {
+        Prefer::Ready if service.mode.job().is_some() => Prefer::Old,
+        stated => stated,
+    }
+}
+
+/// True if the old revision runs until the new one is ready. That is impossible if the new one needs its ports, or if
+/// the slot is bound to this node and the node takes no new work.
+fn starts_beside(
+    cluster: Snapshot<'_>,
+    id: AllocId,
+    replica: &ReplicaKey,
+    spec: &ServiceSpec,
+    has_successor: bool,
+) -> bool {
+    let is_bound = matches!(replica.slot, Slot::Node(_)) && !has_successor;
+    cluster.view.update_policy(&replica.service).order == UpdateOrder::StartFirst
+        && !(is_bound && placement::ordered_off(spec, cluster.view.orders_of(cluster.me)).is_some())
+        && !cluster.owned.is_waited_for(id)
+}
+
+/// Keeps a replica that has served until the image of its new revision has arrived. None if it need not wait.
+fn wait_for_image(cluster: Snapshot<'_>, own: &Own, force: &InForce, has_successor: bool) -> Option<Judgement> {
+    let (replica, is_container) =
+        (&own.record.replica, |spec: &ServiceSpec| matches!(spec.workload, Workload::Docker(_)));
+    if !own.record.ready_once || !is_container(&force.service.spec) {
+        return None;
+    }
+    if has_successor {
+        return successor_may_be_pulling(cluster, replica, force).then_some(Judgement::Keep);
+    }
+    // While a container runs here, a missing engine is only restarting.
+    let has_engine =
+        own.spec().is_some_and(is_container) || cluster.config.header.drivers.contains(&DriverKind::Docker);
+    if !has_engine || cannot_stay(cluster, replica, &force.service.spec).is_some() {
+        return None;
+    }
+    match own.has_image(cluster.view, force) {
+        Some(true) => None,
+        Some(false) => Some(Judgement::Keep),
+        None => Some(Judgement::FetchImage(force.clone())),
+    }
+}
+
+/// True if only other nodes claim the new revision, and none of them has started it.
+fn successor_may_be_pulling(cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce) -> bool {
+    let mut successors = cluster.view.of_replica(replica).filter(|(node, _, alloc)| {
+        alloc.revision == force.revision && alloc.phase.is_live() && cluster.view.counts(*node, replica, force)
+    });
+    // The successor of a replica that must run alone waits for the end of this one.
+    !is_lone(&replica.service.stack, &force.service.spec)
+        && successors
+            .all(|(node, _, alloc)| node != cluster.me && matches!(alloc.phase, Phase::Pending | Phase::Starting))
+}
+
+/// True if the affinities of a new revision let it start where the old revision runs.
+fn affinities_allow(cluster: Snapshot<'_>, old: &Allocation, force: &InForce) -> bool {
+    let (replica, spec, avoided) = (&old.replica, &force.service.spec, cluster.view.avoided());
+    if !old.phase.is_live() || (!placement::has_hard_rules(&spec.placing) && avoided.by(&replica.service).is_empty()) {
+        return true;
+    }
+    let (candidates, mix) = (cluster.view.candidates(), Mix::default().with(avoided));
+    let mut ground = Ground::new(Scene { nodes: &candidates, mix: &mix });
+    let mine = candidates.iter().position(|candidate| candidate.node == cluster.me);
+    mine.is_none_or(|mine| ground.may_begin_again(mine, &Waiting { replica, spec, refused_by: &[] }))
+}
+
+/// Why a replica must leave this node: a constraint, a `NoExecute` taint, or data on another node. Room, ports and
+/// drivers never evict.
+fn cannot_stay(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> Option<Misfit> {
+    let Snapshot { me, view, .. } = cluster;
+    if let Some(taint) = view.orders_of(me).taint_against(&spec.placing.tolerations, Some(TaintEffect::NoExecute)) {
+        return Some(Misfit::Tainted(taint.to_string()));
+    }
+    if let Some(misfit) =
+        view.data_elsewhere(replica, spec, me).or_else(|| view.user_data_elsewhere(&replica.service, me))
+    {
+        return Some(misfit);
+    }
+    let header = view.nodes().get(&me).and_then(|known| known.header.as_deref());
+    let candidate = Candidate {
+        node: me,
+        header: header.unwrap_or(&cluster.config.header),
+        room: Room::needed(spec),
+        units: &[],
+        soon: (Room::needed(spec), &[]),
+        yields: Resources::default(),
+        taken: &BTreeSet::new(),
+        services: &[],
+        orders: NodeOrders::none(),
+        hash: 0,
+        weight: 1,
+    };
+    placement::misfit(&Waiting { replica, spec, refused_by: &[] }, &candidate)
+        .filter(|misfit| matches!(misfit, Misfit::NotThisNode | Misfit::Constraint(_)))
+}
+
+/// The specification whose constraints apply to an allocation. An old revision keeps its own until its turn, so that a
+/// typo in a new constraint cannot stop all replicas at once. A global service's slot gets no turn where the new revision
+/// cannot run, so the new constraints apply to it at once.
+fn binding_spec<'a>(own: &'a Own, force: &'a InForce) -> &'a ServiceSpec {
+    let is_old = own.record.revision != force.revision && !matches!(own.record.replica.slot, Slot::Node(_));
+    own.spec().filter(|_| is_old).unwrap_or(&force.service.spec)
+}

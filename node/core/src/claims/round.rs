@@ -1,0 +1,290 @@
+//! Decides when this node claims replicas that have no owner.
+//!
+//! A round plans all replicas that are due together, and then goes through them in order. Each [`Attempt`] changes what
+//! fits next, so the engine carries it out and reports back before it asks for the next one.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::{self, Vec};
+use core::cmp::Reverse;
+use core::iter::{Enumerate, Zip};
+
+use dunlin_gossip::contract::MemberState;
+use dunlin_gossip::model::{AllocId, Prefer, RefusalReason, ReplicaKey, ServiceSpec, Slot, UpdateOrder};
+use dunlin_gossip::time::{Duration, Instant, Wall};
+
+use super::plan::plan;
+use super::preempt::{self, Prospect};
+use super::rules;
+use super::scheduler::Scheduler;
+use crate::placement::{self, Candidate, Ground, Scene, Waiting};
+use crate::rollout::wave;
+use crate::snapshot::Snapshot;
+use crate::view::{Custody, InForce, Refusing, is_lone};
+
+/// The most pairs of replica and node that one plan weighs. They take tens of milliseconds.
+const PLAN_PAIRS: usize = 4_000_000;
+/// A plan takes at least this many replicas, however many nodes there are.
+const PLAN_LEAST: usize = 256;
+/// The pause after a claim that was not possible.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What other subsystems tell a round.
+#[derive(Clone, Copy)]
+pub(crate) struct Conditions {
+    /// Since when this boot may claim. No ladder counts from earlier.
+    pub(crate) free_since: Instant,
+    /// True if enough voters are alive to grant a lease.
+    pub(crate) has_majority: bool,
+}
+
+/// A replica that waits for an owner.
+struct Unowned {
+    replica: ReplicaKey,
+    force: InForce,
+    refused: Refusing,
+}
+
+impl Unowned {
+    fn as_waiting(&self) -> Waiting<'_> {
+        Waiting { replica: &self.replica, spec: &self.force.service.spec, refused_by: &self.refused.by }
+    }
+}
+
+/// A plan that is being carried out.
+pub(crate) struct Round {
+    /// The replicas that are left, each with its index in the plan and this node's position on its ladder.
+    rest: Enumerate<Zip<vec::IntoIter<Unowned>, vec::IntoIter<Option<usize>>>>,
+    /// Sorted indexes of the replicas that fit on no node.
+    nowhere: Vec<usize>,
+    prospects: BTreeMap<usize, Prospect>,
+    /// False once this node has taken a replica that the plan gave to another, or left one that the plan gave to it.
+    is_as_planned: bool,
+    step: Duration,
+    free_since: Instant,
+    isolated_until: Instant,
+    now: Instant,
+    wall: Wall,
+    /// What the plan cost, in the units of `Outputs::cost`.
+    pub(crate) cost: u64,
+}
+
+/// A claim that this node should make now.
+pub(crate) struct Attempt {
+    pub(crate) replica: ReplicaKey,
+    pub(crate) force: InForce,
+    /// Own allocations to preempt once the claim is made.
+    pub(crate) victims: Vec<AllocId>,
+    /// Own allocations whose room the claim gets: the victims, and those that are stopping already.
+    pub(crate) replaces: Vec<AllocId>,
+}
+
+impl Scheduler {
+    /// Begins or ends the wait of a replica, by whether it needs an owner.
+    pub(crate) fn check_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, now: Instant) {
+        if self.revision_to_claim(cluster, replica, now).is_some() {
+            self.schedule.begin_wait(replica, now);
+        } else {
+            self.schedule.cancel_wait(replica, now);
+        }
+    }
+
+    /// Plans the replicas that are due, if there are any.
+    pub(crate) fn begin_round(
+        &mut self,
+        cluster: Snapshot<'_>,
+        conditions: Conditions,
+        now: Instant,
+        wall: Wall,
+    ) -> Option<Round> {
+        // One plan covers everything that is due. Nodes that planned a deploy in pieces would each have seen different
+        // claims by the second piece, and their plans would differ.
+        if self.has_marked() {
+            return None;
+        }
+        let nodes = cluster.view.nodes().len();
+        let due = self.schedule.take_due(now, (PLAN_PAIRS / nodes.max(1)).max(PLAN_LEAST));
+        if due.is_empty() {
+            return None;
+        }
+        self.schedule.pause_planning(nodes, now);
+        let Conditions { free_since, has_majority } = conditions;
+        let isolated_until = self.isolated_until(cluster, now);
+        let unowned = self.select_unowned(cluster, due, isolated_until, has_majority, now);
+        let step = rules::step(cluster.gossip.spread_time());
+        let waiting: Vec<Waiting<'_>> = unowned.iter().map(Unowned::as_waiting).collect();
+        let cost = (waiting.len() * cluster.view.count_candidates()) as u64 / 50 + 1;
+        let (plan, prospects) = plan(cluster, &self.schedule, &waiting, step, now, wall);
+        self.schedule.record_plan(&waiting, &plan, now + step);
+        let (rest, nowhere) = (unowned.into_iter().zip(plan.places).enumerate(), plan.nowhere);
+        Some(Round { rest, nowhere, prospects, is_as_planned: true, step, free_since, isolated_until, now, wall, cost })
+    }
+
+    /// Returns the next claim to make, and reschedules the replicas before it. [`Self::record_attempt`] must follow.
+    pub(crate) fn next_attempt(&mut self, cluster: Snapshot<'_>, round: &mut Round) -> Option<Attempt> {
+        while let Some((index, (unowned, position))) = round.rest.next() {
+            let Round { step, now, .. } = *round;
+            let replica = &unowned.replica;
+            let position = wave::ladder_position(cluster, replica, &unowned.force, position);
+            let is_held = round.isolated_until > round.free_since && cluster.view.highest_epoch(replica).is_some();
+            let free_since = if is_held { round.isolated_until } else { round.free_since };
+            let fits_nowhere = round.nowhere.binary_search(&index).is_ok();
+            // Each node restarts a ladder when it hears of free room. The others allow for the first one hearing late.
+            let delay = if position == Some(0) { step } else { step * 2 };
+            let since = self.schedule.record_placement(replica, fits_nowhere, delay, now).max(free_since);
+            let next_look = match position.map(|position| since + rules::wait(position, step)) {
+                Some(at) if at > now => {
+                    round.is_as_planned &= position != Some(0);
+                    Some(at)
+                }
+                Some(_) => {
+                    round.is_as_planned &= position == Some(0);
+                    let Unowned { force, .. } = &unowned;
+                    if !cluster.owned.is_on_trial(&replica.service, force.revision)
+                        && (round.is_as_planned || fits_unplanned(cluster, replica, &force.service.spec))
+                    {
+                        let Unowned { replica, force, .. } = unowned;
+                        return Some(Attempt { replica, force, victims: Vec::new(), replaces: Vec::new() });
+                    }
+                    round.is_as_planned = false;
+                    Some(now + RETRY)
+                }
+                None if !fits_nowhere => unowned.refused.ends,
+                None => {
+                    let patience = || preempt::patience(cluster.view, replica, unowned.force.revision);
+                    let prospect = round.prospects.get(&index).copied();
+                    match preempt::turn(&mut self.schedule, replica, prospect, patience, (free_since, step), now) {
+                        Some(at) if at > now => Some(at),
+                        Some(_) => match preempt::choose_victims(cluster, &unowned.as_waiting(), round.wall) {
+                            Some((victims, replaces)) => {
+                                return Some(Attempt {
+                                    replica: unowned.replica,
+                                    force: unowned.force,
+                                    victims,
+                                    replaces,
+                                });
+                            }
+                            None => Some(now + RETRY),
+                        },
+                        None => unowned.refused.ends,
+                    }
+                }
+            };
+            self.schedule.reschedule(replica, next_look);
+        }
+        None
+    }
+
+    /// Records whether an attempt has led to a claim.
+    pub(crate) fn record_attempt(&mut self, round: &mut Round, attempt: &Attempt, is_claimed: bool) {
+        if is_claimed {
+            self.schedule.finish_wait(&attempt.replica);
+        } else {
+            // The plan does not count on a preemption.
+            round.is_as_planned &= !attempt.victims.is_empty();
+            self.schedule.reschedule(&attempt.replica, Some(round.now + RETRY));
+        }
+    }
+
+    /// Selects the due replicas that this node may claim now, in the order in which they choose their nodes.
+    fn select_unowned(
+        &mut self,
+        cluster: Snapshot<'_>,
+        due: Vec<ReplicaKey>,
+        isolated_until: Instant,
+        has_majority: bool,
+        now: Instant,
+    ) -> Vec<Unowned> {
+        let (view, mut unowned, mut revisions) = (cluster.view, Vec::with_capacity(due.len()), BTreeMap::new());
+        for replica in due {
+            let Some(force) = self.revision_to_claim(cluster, &replica, now) else {
+                self.schedule.cancel_wait(&replica, now);
+                continue;
+            };
+            // Without a majority no node could run it, so it must not take room in the plan.
+            let lacks_majority = force.service.spec.prefer == Prefer::Majority && !has_majority;
+            if isolated_until > now && view.highest_epoch(&replica).is_some() {
+                self.schedule.reschedule(&replica, Some(isolated_until));
+            } else if lacks_majority || awaits_cluster_clock(cluster, &replica) {
+                self.schedule.reschedule(&replica, Some(now + RETRY));
+            } else {
+                let revision = force.revision;
+                // Replicas of one revision share one specification, because a plan caches by its address.
+                let (force, not_starting) = revisions
+                    .entry((replica.service.clone(), revision))
+                    .or_insert_with(|| (force, view.not_starting(&replica.service, revision, now)));
+                let refused = view.refusing(&replica, revision, not_starting, now);
+                unowned.push(Unowned { replica, force: force.clone(), refused });
+            }
+        }
+        unowned.sort_by_cached_key(|entry| {
+            let service = &entry.force.service;
+            let row = self.schedule.row(&entry.replica, service.mode.job().is_some());
+            (Reverse(service.spec.priority), row, placement::order_key(&entry.as_waiting()))
+        });
+        unowned
+    }
+
+    /// The revision at which a replica needs a new claim, if it needs one.
+    fn revision_to_claim(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, now: Instant) -> Option<InForce> {
+        self.turns
+            .due_revision(cluster.view, replica, now)
+            .filter(|force| self.needs_owner(cluster, replica, force, now))
+    }
+
+    /// True if a replica has no owner, has only drained ones, or may start its new revision beside the old one.
+    fn needs_owner(&mut self, cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
+        let view = cluster.view;
+        match view.custody(replica, force.revision) {
+            Custody::Nobody => true,
+            // A job finishes on the drained node instead of starting again elsewhere.
+            Custody::Leaving => {
+                let is_current = || view.of_replica(replica).any(|(_, _, alloc)| alloc.revision == force.revision);
+                force.service.mode.job().is_none()
+                    && self.draining.may_move(view, replica, now)
+                    && (is_current() || self.turns.has_turn(view, replica, force, now))
+            }
+            Custody::Taken => {
+                let starts_first = view.update_policy(&replica.service).order == UpdateOrder::StartFirst;
+                (starts_first || is_stuck_elsewhere(cluster, replica, force, now))
+                    && view.is_superseded(replica, force.revision)
+                    // The claim may be of a newer revision that this version cannot read.
+                    && view.understands(&replica.service.stack)
+                    && self.turns.has_turn(view, replica, force, now)
+            }
+        }
+    }
+}
+
+/// True if another node keeps the old revision because it cannot get the new image, and a second instance may run.
+fn is_stuck_elsewhere(cluster: Snapshot<'_>, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
+    let is_stuck = cluster.view.refusals(replica).any(|(node, refusal)| {
+        node != cluster.me
+            && refusal.revision == force.revision
+            && refusal.until > now
+            && matches!(refusal.reason, RefusalReason::StartFailed(_))
+            && cluster.view.of_replica(replica).any(|(on, _, alloc)| on == node && alloc.phase.is_live())
+    });
+    is_stuck && matches!(replica.slot, Slot::Number(_)) && !is_lone(&replica.service.stack, &force.service.spec)
+}
+
+/// True for a scheduled run while this node has live peers and has not compared its clock with theirs.
+fn awaits_cluster_clock(cluster: Snapshot<'_>, replica: &ReplicaKey) -> bool {
+    let is_peer = |(node, state)| node != cluster.me && state == MemberState::Alive;
+    matches!(replica.slot, Slot::Run(..))
+        && cluster.gossip.clock_offset().is_none()
+        && cluster.gossip.members().any(is_peer)
+}
+
+/// True if `max_skew` and required affinities allow a replica here, by the real claims instead of the planned ones.
+fn fits_unplanned(cluster: Snapshot<'_>, replica: &ReplicaKey, spec: &ServiceSpec) -> bool {
+    if spec.placing.skews.is_empty() && !placement::must_be_near(&spec.placing) {
+        return true;
+    }
+    let candidates: Vec<Candidate<'_>> = cluster.view.each_candidate().map(Candidate::without_learnt).collect();
+    let mut ground = Ground::new(Scene::of(&candidates));
+    let mine = candidates.iter().position(|candidate| candidate.node == cluster.me);
+    mine.is_some_and(|mine| ground.fits_on(mine, &Waiting { replica, spec, refused_by: &[] }))
+}
+
+#[cfg(test)]
+mod tests;

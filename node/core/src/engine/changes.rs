@@ -1,0 +1,196 @@
+//! Passes a changed record, member or host to the subsystems that it concerns.
+
+use alloc::vec::Vec;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::contract::{MemberReason, MemberState};
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{Allocation, NodeHeader, Slot};
+use dunlin_gossip::time::{Instant, Wall};
+use dunlin_gossip::wire::{Kind, RecordId};
+
+use super::Node;
+use crate::claims::holddown;
+use crate::contract::{AllocationEvent, DesiredEvent, NetworkEvent, NodeEvent, Outputs};
+use crate::dns_names;
+use crate::requests::ack::is_there;
+use crate::snapshot::snapshot;
+use crate::storage::homes;
+use crate::view::{Change, ServiceChange};
+
+impl Node {
+    pub(super) fn on_changed(&mut self, id: &RecordId, now: Instant, wall: Wall, out: &mut Outputs) {
+        out.cost += 1;
+        if id.writer() == Some(self.me) {
+            self.look_after_own(now);
+            return;
+        }
+        if id.kind == Kind::VOTERS && *id == RecordId::voters() {
+            self.on_voter_list(now, wall);
+        }
+        let flaps = id.writer().filter(|_| id.kind == Kind::HEADER).map(|node| holddown::flaps_of(&self.view, node));
+        match self.view.apply(self.gossip.state(), id, now, wall) {
+            Change::Nothing => {}
+            Change::Services(changes) => {
+                changes.iter().for_each(|change| self.on_service(change, now));
+                self.release_followers(None);
+            }
+            Change::Rollout { service, services } => self.on_rollout(&service, &services, now),
+            Change::Allocation { node, before, after, begins } => {
+                self.on_allocation(node, before.as_deref(), after.as_deref(), now);
+                // The first claim of a service can arrive before the news that its dependencies are ready.
+                if let Some(claim) = after.filter(|_| begins) {
+                    self.scheduler.mark_service(snapshot!(self), &claim.replica.service);
+                }
+            }
+            Change::Header(node) => {
+                self.tell_flaps(node, flaps.unwrap_or_default(), wall);
+                self.names.node(node);
+                self.release_followers(None);
+                self.scheduler.sweep(now);
+            }
+            Change::Refusal(replica) => {
+                self.release_followers(None);
+                self.scheduler.mark_outdated(snapshot!(self), &replica.service);
+                self.scheduler.mark(replica);
+                self.scheduler.sweep(now);
+            }
+            Change::Token(token) => self.on_token(id, token, now),
+            Change::Finish(replica) => self.on_finish(&replica, now),
+            Change::Wave(stack, by) => self.on_wave(&stack, by),
+            Change::Orders(node) => self.on_orders(node, now, out),
+            Change::Volume { volume, had_data } => self.on_volume(&volume, had_data, now, wall),
+            Change::VirtualAddress { service, from, to } => {
+                self.log.service(&service, NetworkEvent::VirtualAddressChanged { from, to });
+            }
+            Change::Unreadable => self.unreadable(id),
+            Change::LeftOut => self.left_out(id),
+        }
+        self.scheduler.mark_unwanted(snapshot!(self), id);
+        self.mark_contested(id);
+        self.merges.on_changed(self.gossip.state(), id, self.me);
+        self.tell_of_foreign_fields(id);
+    }
+
+    pub(crate) fn on_service(&mut self, change: &ServiceChange, now: Instant) {
+        let ServiceChange { service, before } = change;
+        let after = self.view.services().get(service).cloned();
+        let count = |force: Option<&crate::view::InForce>| force.and_then(|f| f.service.mode.count()).unwrap_or(0);
+        self.scheduler.mark_slots(snapshot!(self), service, count(before.as_ref()).max(count(after.as_ref())));
+        self.scheduler.mark_own(&self.owned, |record| record.service == *service);
+        self.jobs.sweep(now);
+        self.crons.look(service);
+        let event = match (&before, &after) {
+            (None, Some(force)) => DesiredEvent::ServiceAdded { revision: force.revision },
+            (Some(_), None) => DesiredEvent::ServiceRemoved,
+            (Some(old), Some(new)) if old.revision != new.revision => {
+                DesiredEvent::ServiceUpdated { from: old.revision, to: new.revision }
+            }
+            (Some(old), Some(new)) => DesiredEvent::ServiceScaled { from: count(Some(old)), to: count(Some(new)) },
+            (None, None) => return,
+        };
+        self.log.service(service, event);
+        self.names.service(service);
+        self.scheduler.sweep(now);
+    }
+
+    fn on_allocation(&mut self, node: NodeId, before: Option<&Allocation>, after: Option<&Allocation>, now: Instant) {
+        self.names.allocation(node, before, after);
+        let Some(alloc) = after.or(before) else { return };
+        if after.is_none() {
+            self.past.record(node, alloc);
+        }
+        self.scheduler.on_allocation(&self.view, before, after, now);
+        let replica = self.view.shared(&alloc.replica);
+        if matches!(replica.slot, Slot::Run(..)) {
+            self.crons.look(&replica.service);
+        }
+        self.scheduler.watch_rollout(&self.view, &replica.service, now);
+        self.scheduler.mark_outdated(snapshot!(self), &replica.service);
+        self.scheduler.mark_draining(&self.view, &replica.service, now);
+        self.release_followers(Some(&replica.service));
+        self.scheduler.mark(replica);
+        if before.map(|b| b.phase) != after.map(|a| a.phase) {
+            let event = after.map_or(AllocationEvent::Gone, |a| AllocationEvent::PhaseChanged { phase: a.phase });
+            self.log.replica(node, &alloc.replica, event);
+        }
+    }
+
+    pub(crate) fn on_member(
+        &mut self,
+        node: NodeId,
+        state: MemberState,
+        reason: MemberReason,
+        now: Instant,
+        out: &mut Outputs,
+    ) {
+        if node == self.me {
+            return;
+        }
+        let before = self.view.set_member(node, state);
+        if before == Some(state) {
+            return;
+        }
+        // What the roster says was told when it said so.
+        if !matches!(reason, MemberReason::Removed | MemberReason::Forgotten) {
+            self.log.member(node, state, reason);
+        }
+        if !is_there(state) && !self.gossip.members().any(|(other, state)| other != self.me && is_there(state)) {
+            self.acks.alone();
+        }
+        if let Some(hold) = self.scheduler.on_member(snapshot!(self), node, (state, reason), now) {
+            self.log.node(self.me, NodeEvent::Isolated { hold });
+        }
+        self.rebalancer.on_member(self.view.nodes().len(), now);
+        self.majority_member(node, state, now);
+        if dns_names::is_told_otherwise(before, state) {
+            self.names.node(node);
+        }
+        if homes::may_have_orphaned(&self.view, node) {
+            self.look_at_orders(now);
+        }
+        self.mark_node(node, now, out);
+        self.release_followers(None);
+        self.scheduler.sweep(now);
+    }
+
+    /// Marks every replica that a node claims.
+    pub(crate) fn mark_node(&mut self, node: NodeId, now: Instant, out: &mut Outputs) {
+        let Some(known) = self.view.nodes().get(&node).filter(|known| !known.allocations.is_empty()) else { return };
+        out.cost += known.allocations.len() as u64;
+        let mut services = Vec::with_capacity(known.allocations.len());
+        for alloc in known.allocations.values() {
+            let replica = self.view.shared(&alloc.replica);
+            if alloc.ready && !planted(Bug::MemberChangeUntold) {
+                self.names.place(&replica, node);
+            }
+            services.push(replica.service.clone());
+            self.scheduler.mark(replica);
+        }
+        services.sort_unstable();
+        services.dedup();
+        // What runs there counts for the turns of a rollout, and of a drain, only while its claims stand.
+        self.scheduler.mark_all_outdated(snapshot!(self), |service| services.binary_search(service).is_ok());
+        services.iter().for_each(|service| self.scheduler.mark_draining(&self.view, service, now));
+    }
+
+    /// Takes over the host's new capacity, addresses, drivers and labels.
+    pub(crate) fn on_host(&mut self, header: NodeHeader, now: Instant) {
+        let adopted = core::mem::take(&mut self.config.header.adopted);
+        let mut header = NodeHeader { adopted, ..header };
+        header.rebalancing_since = self.config.header.rebalancing_since;
+        header.second_address = self.config.header.second_address;
+        header.flaps = self.config.header.flaps;
+        self.network.complete(&mut header);
+        if header == self.config.header {
+            self.config.header = header;
+            return;
+        }
+        self.config.header = header;
+        self.restate_header();
+        self.drop_addresses_if_outside(now);
+        self.names.node(self.me);
+        self.scheduler.mark_all_own(&self.owned);
+        self.scheduler.sweep(now);
+    }
+}

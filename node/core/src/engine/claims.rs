@@ -1,0 +1,158 @@
+//! Carries out the decisions of the scheduler and the rebalancer.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::sync::Arc;
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::model::{AllocId, Epoch, Slot};
+use dunlin_gossip::time::{Instant, Wall};
+
+use super::Node;
+use crate::claims::admission::{NewClaim, Rejection};
+use crate::claims::holddown;
+use crate::claims::judge::{CANNOT_REPLACE, Judgement};
+use crate::claims::rebalance::{self, Check, Move, Step};
+use crate::claims::round::Conditions;
+use crate::contract::{ClaimEvent, NodeEvent, Outputs};
+use crate::nodes::leave::Leaving;
+use crate::snapshot::snapshot;
+use crate::storage::homes::VolumeHomes;
+use crate::text::node_name;
+
+impl Node {
+    /// True if this node can start replicas, and has copied the cluster's state.
+    pub(super) fn may_claim(&self, now: Instant) -> bool {
+        let can_start = !self.failed && self.leaving.is_none() && self.owned.strays.is_empty();
+        can_start && self.start.may_claim(now) && self.gossip.is_synced()
+    }
+
+    /// Examines a slice of the replicas that have changed.
+    pub(super) fn examine_marked(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        if !self.start.is_adopted() {
+            return;
+        }
+        for replica in self.scheduler.begin_pass() {
+            out.cost += 1;
+            for id in self.snapshot().own_of(&replica) {
+                self.resume_unknown(id, now);
+                let leaving = self.leaving.as_ref().map(Leaving::reason);
+                match self.scheduler.judge(snapshot!(self), id, leaving, now) {
+                    Judgement::Keep => {}
+                    Judgement::FetchImage(force) => self.fetch_image(id, &force, now, out),
+                    Judgement::Stop(why) => self.stop(id, &why, now, out),
+                    Judgement::Yield(winner) => self.yield_claim(id, winner, now, out),
+                    Judgement::Replace(force) => {
+                        let next =
+                            self.claim(NewClaim { replica: &replica, force: &force, replaces: &[id] }, now, wall);
+                        let why = if next.is_some() { "makes way for the new revision" } else { CANNOT_REPLACE };
+                        self.stop(id, why, now, out);
+                    }
+                }
+            }
+            self.scheduler.check_owner(snapshot!(self), &replica, now);
+        }
+        self.scheduler.end_pass();
+    }
+
+    /// Claims the waiting replicas for which this node's turn has come.
+    pub(super) fn claim_due(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        if !self.may_claim(now) {
+            return;
+        }
+        let conditions = Conditions { free_since: self.start.free_since(), has_majority: self.has_majority() };
+        let Some(mut round) = self.scheduler.begin_round(snapshot!(self), conditions, now, wall) else { return };
+        out.cost += round.cost;
+        while let Some(attempt) = self.scheduler.next_attempt(snapshot!(self), &mut round) {
+            let claim = NewClaim { replica: &attempt.replica, force: &attempt.force, replaces: &attempt.replaces };
+            // The lease comes first, so that nothing is preempted for a replica that may not start.
+            let has_lease = self.seeks_lease(claim.replica, claim.force.service.spec.prefer, now);
+            let is_claimed = has_lease && self.claim(claim, now, wall).is_some();
+            if is_claimed {
+                attempt.victims.iter().for_each(|id| self.give_way(*id, claim.replica, now, wall, out));
+            }
+            self.scheduler.record_attempt(&mut round, &attempt, is_claimed);
+        }
+    }
+
+    /// Makes a claim if it fits. The replica starts once the claim is on disk.
+    fn claim(&mut self, claim: NewClaim<'_>, now: Instant, wall: Wall) -> Option<AllocId> {
+        let (replica, spec) = (claim.replica, &claim.force.service.spec);
+        let mut admitted = claim.admit(self.snapshot(), wall);
+        if matches!(admitted, Err(Rejection::NoRoom)) {
+            // No replica waits for a reservation that was only learnt.
+            self.give_back(now);
+            admitted = claim.admit(self.snapshot(), wall);
+        }
+        let mut grant = admitted.ok()?;
+        let epoch = self.leased_epoch(replica, spec.prefer, grant.epoch)?;
+        grant.epoch = epoch;
+        let homes = VolumeHomes::plan_claim(self.snapshot(), replica, spec, wall)?;
+        if !self.write_homes(homes, now, wall) {
+            return None;
+        }
+        let (id, own) = claim.allocate(self.snapshot(), grant, now, wall);
+        self.view.set_allocation(self.me, id, Some(Arc::new(own.record.clone())));
+        self.scheduler.on_allocation(&self.view, None, Some(&own.record), now);
+        self.owned.map.insert(id, own);
+        self.stage_own(id);
+        if matches!(replica.slot, Slot::Run(..)) {
+            self.crons.look(&replica.service);
+        }
+        self.log.replica(self.me, replica, ClaimEvent::Claimed { epoch });
+        Some(id)
+    }
+
+    /// Takes the next step of rebalancing, if it is due.
+    pub(super) fn rebalance(&mut self, now: Instant, wall: Wall, out: &mut Outputs) {
+        if self.rebalancer.next_deadline().is_none_or(|at| at > now) {
+            return;
+        }
+        // A hold that a crash caused does not count: the rebalancer has its own wait after a boot.
+        let is_held = self.flaps > 0 && holddown::is_held(&self.config.header, wall);
+        let is_idle = !self.scheduler.has_marked() && self.scheduler.isolated_until(self.snapshot(), now) <= now;
+        let may_claim = self.may_claim(now) && is_idle && !is_held;
+        match self.rebalancer.check(snapshot!(self), may_claim, now) {
+            Check::Wait => return,
+            Check::Abandon(id) => {
+                return self.stop(id, "it did not come up here for this node's share, and stays where it is", now, out);
+            }
+            Check::Cancel => return self.announce_rebalance(None),
+            Check::Announce(epoch) => self.announce_rebalance(epoch),
+            Check::Advance => {}
+        }
+        match self.rebalancer.advance(snapshot!(self), now, &mut out.cost) {
+            Step::Wait => {}
+            Step::Move(next) => self.take_over(&next, now, wall),
+            Step::Done => {
+                self.announce_rebalance(None);
+                self.log.node(self.me, NodeEvent::RebalanceDone);
+            }
+        }
+    }
+
+    /// Claims a replica that runs on a fuller node.
+    fn take_over(&mut self, Move { replica, force, from }: &Move, now: Instant, wall: Wall) {
+        let Some(id) = self.claim(NewClaim { replica, force, replaces: &[] }, now, wall) else { return };
+        let epoch = self.rebalancer.record_move(self.config.rebalance, now);
+        self.announce_rebalance(epoch);
+        let (name, full, mean) = (node_name(&self.view, from.node), from.full, from.mean);
+        let detail = format!("from {name}, for this node's share: it is {full} % full, others {mean} %");
+        if let Some(own) = self.owned.map.get_mut(&id) {
+            own.record.relieves = Some(Box::new(*from));
+            rebalance::begin_relief(own, now);
+            own.record.detail.clone_from(&detail);
+            own.record.ready_once |= planted(Bug::RelievedAtOnce);
+        }
+        self.touched(id, now, true);
+        self.log.replica(self.me, replica, ClaimEvent::Rebalanced { detail });
+    }
+
+    /// Publishes in the header since which epoch this node is rebalancing, or that it is not.
+    pub(super) fn announce_rebalance(&mut self, epoch: Option<Epoch>) {
+        if self.config.header.rebalancing_since != epoch {
+            self.config.header.rebalancing_since = epoch;
+            self.restate_header();
+        }
+    }
+}

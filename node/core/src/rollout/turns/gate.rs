@@ -1,0 +1,44 @@
+//! What the scheduler asks about rollouts: which revision a replica is due to run, and whether its turn has come.
+
+use dunlin_gossip::canary::{Bug, planted};
+use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, UpdateOrder};
+use dunlin_gossip::time::Instant;
+
+use super::Turns;
+use crate::view::{InForce, View};
+
+impl Turns {
+    /// The revision that a replica without an owner runs. Until its turn that is the previous one, so that a replica
+    /// that lost its node does not go first. None if the replica must not run now.
+    pub(crate) fn due_revision(&mut self, view: &View, replica: &ReplicaKey, now: Instant) -> Option<InForce> {
+        let force = view.wanted(replica)?.clone();
+        if view.awaited(&replica.service).is_some() {
+            return view.meanwhile(replica);
+        }
+        if force.service.mode.job().is_some() {
+            return view.opens(replica, &force).then_some(force);
+        }
+        let may_roll = matches!(replica.slot, Slot::Number(_)) && view.kept(&replica.service).next().is_some();
+        if !may_roll || self.has_turn(view, replica, &force, now) {
+            return Some(force);
+        }
+        Some(view.before_of(replica).unwrap_or(force))
+    }
+
+    /// True if a replica may leave its old revision now.
+    pub(crate) fn has_turn(&mut self, view: &View, replica: &ReplicaKey, force: &InForce, now: Instant) -> bool {
+        match replica.slot {
+            _ if view.awaited(&replica.service).is_some() => false,
+            _ if planted(Bug::RolloutAllAtOnce) || force.service.mode.job().is_some() => true,
+            Slot::Number(slot) => self.is_open(view, &replica.service, slot, now),
+            Slot::Node(_) | Slot::Run(..) => self.is_open_here(view, replica, force.revision, now),
+        }
+    }
+
+    /// Follows a rollout that starts new replicas first. Any node may have to start them, not only the owners.
+    pub(crate) fn watch(&mut self, view: &View, service: &ServiceKey, now: Instant) {
+        if view.update_policy(service).order == UpdateOrder::StartFirst {
+            self.advance(view, service, now);
+        }
+    }
+}

@@ -1,0 +1,19 @@
+//! The revision of a service that all nodes act on.
+
+use alloc::sync::Arc;
+
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::model::{RevisionId, Service};
+
+/// A service as it should be now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InForce {
+    /// How many of what.
+    pub service: Arc<Service>,
+    /// The hash of its specification.
+    pub revision: RevisionId,
+    /// The stamp of the record.
+    pub hlc: Hlc,
+    /// The record's hash.
+    pub record: u64,
+}
