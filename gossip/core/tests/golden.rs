@@ -435,6 +435,10 @@ fn what_came_later() {
     ];
     golden(&ops.to_vec(), "080203040506070809");
     golden(&vec![Strategy::Apart, Strategy::Spread, Strategy::Binpack], "03000102");
+}
+
+#[test]
+fn supply_and_held_devices_keep_their_bytes() {
     let devices = vec![DeviceGroup { kind: "gpu".into(), model: "T4".into(), count: 2 }];
     let supply = Supply { further: Further { pids: 5, disk_bytes: 6 }, devices };
     appends(header(), |h| h.supply = supply.clone(), "020506010367707502543402");

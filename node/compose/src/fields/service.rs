@@ -77,14 +77,7 @@ pub(crate) fn service(member: &Member<'_>, file: Given<'_>, log: &mut Log<'_>) -
     let cron = dunlin_fields.as_ref().and_then(|f| f.get("schedule")).map(|v| schedule::schedule(v, log));
     let mut deploy = deploy::deploy(&fields, cron, order.is_awaited_to_end(member.name), log);
     job::job(&fields, deploy_fields.as_ref(), dunlin_fields.as_ref(), &mut deploy, log);
-    let limit = deploy.demand.pids_limit;
-    if placing.further.pids == 0 {
-        placing.further.pids = limit;
-    } else if let (true, Some(at)) =
-        (limit > 0 && placing.further.pids > limit, dunlin_fields.as_ref().and_then(|f| f.get("pids")))
-    {
-        at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
-    }
+    reserve_pids(&mut placing.further.pids, deploy.demand.pids_limit, dunlin_fields.as_ref(), log);
     let (port_ranges, local_ports) = ranges_and_local_ports(&ports);
     let of_deploy = deploy_fields.as_ref().and_then(|f| f.get("labels"));
     let labels = labels::labels(&ports, fields.get("labels"), of_deploy, log);
@@ -104,7 +97,7 @@ pub(crate) fn service(member: &Member<'_>, file: Given<'_>, log: &mut Log<'_>) -
         priority: dunlin.priority,
         prefer: dunlin.prefer,
         placing,
-        pids_limit: limit,
+        pids_limit: deploy.demand.pids_limit,
         firm_cpu: deploy.demand.firm_cpu,
         firm_memory: deploy.demand.firm_memory,
         port_ranges,
@@ -136,6 +129,15 @@ fn reached(fields: &Fields<'_>, dunlin: Option<&Fields<'_>>, context: Context, l
         expose(value, log);
     }
     ports
+}
+
+/// Reserves the limit of processes where the file reserves none, and refuses a reservation above the limit.
+fn reserve_pids(reserved: &mut u64, limit: u64, dunlin: Option<&Fields<'_>>, log: &mut Log<'_>) {
+    if *reserved == 0 {
+        *reserved = limit;
+    } else if let (true, Some(at)) = (limit > 0 && *reserved > limit, dunlin.and_then(|f| f.get("pids"))) {
+        at.error(log, "more is reserved than the limit allows", "raise the limit, or reserve less");
+    }
 }
 
 /// The port ranges, and the indexes of the ports that are open to their own host only.
