@@ -247,6 +247,13 @@ impl Agent {
     pub(crate) fn on_network(&mut self, report: Report) {
         match report {
             Report::Routes(routes) => self.handle(Input::Routes(Box::new(routes))),
+            Report::Applied { map, has_rules } => {
+                self.names.set_network(Arc::clone(&map));
+                if has_rules {
+                    self.network.set_applied(map);
+                }
+            }
+            Report::AgentAbsent(node) => self.network.note_absent_agent(node),
             Report::Event(event) => self.tell(event),
             Report::Crashed => {
                 let why = "the service network's worker has panicked; start the agent again, and report this";

@@ -1,6 +1,6 @@
 //! A real application from Debian's packages over three hosts: nginx, Flask, PostgreSQL and Redis.
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,6 +9,8 @@ use dunlin_tests::cluster::PATIENCE;
 use dunlin_tests::env::left_out;
 use dunlin_tests::hosts::{Hosts, can_run};
 use dunlin_tests::wait::until;
+
+use super::support::address;
 
 const TEST: &str = "application_works_again_after_its_host_dies";
 
@@ -64,12 +66,16 @@ fn application_works_again_after_its_host_dies() {
     }
     let visits = read_page(&hosts);
     let proxy = hosts.all[0].container("guestbook/proxy.1").expect("the proxy");
-    hosts.all[2].container("guestbook/app.1").expect("the application on the third host");
+    let app = hosts.all[2].container("guestbook/app.1").expect("the application on the third host");
+    let mut open = proxy.within(|| TcpStream::connect((address(&app), 5000))).expect("a connection");
 
     let began = Instant::now();
     hosts.cut_power(2);
     assert!(read_page(&hosts) > visits);
     println!("the page was back after {:?}", began.elapsed());
+    open.set_read_timeout(Some(PATIENCE)).and_then(|()| open.write_all(b"GET")).expect("it is sent");
+    let ended = open.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(ended, Err(ErrorKind::ConnectionReset), "a connection to the dead host does not hang");
     hosts.all[1].container("guestbook/app.1").expect("the application on the second host");
     assert_eq!(hosts.all[0].container("guestbook/proxy.1"), Ok(proxy), "nginx has kept the address that it resolved");
 }

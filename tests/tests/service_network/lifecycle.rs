@@ -1,6 +1,7 @@
 //! What the network survives, and what stays when it is removed.
 
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use dunlin_tests::cluster::{PATIENCE, text};
 use dunlin_tests::hosts::{Container, Hosts, can_run};
@@ -10,6 +11,8 @@ use nix::sys::signal::{Signal, kill};
 use super::support::*;
 
 const NOTHING: [String; 0] = [];
+/// Longer than peers keep the replicas of a silent host.
+const LONG_ABSENCE: Duration = Duration::from_secs(4);
 /// With the user-space device a process of ours carries the connections, which is the harder case.
 const USER_SPACE: [&str; 2] = ["--network", "user-space"];
 
@@ -51,6 +54,9 @@ fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
             let what = format!("{signal} at host {n}");
             hosts.all[n].end_agent(signal);
             connections.exchange().unwrap_or_else(|error| panic!("without an agent, after {what}: {error}"));
+            if signal == Signal::SIGTERM {
+                stay_without_agent(hosts, n, client, &connections);
+            }
             hosts.start_agent(n, &USER_SPACE);
             until("the first map", PATIENCE, || {
                 connections.exchange().unwrap_or_else(|error| panic!("during the start, after {what}: {error}"));
@@ -60,6 +66,18 @@ fn connections_survive_the_agents(hosts: &mut Hosts, client: &Container) {
             connections.exchange().unwrap_or_else(|error| panic!("with the new agent, after {what}: {error}"));
         }
     }
+}
+
+/// Keeps using the network until the other node has long counted host `n` as down.
+fn stay_without_agent(hosts: &Hosts, n: usize, client: &Container, connections: &Connections) {
+    let mut down_since = None;
+    until("a long absence", PATIENCE, || {
+        connections.exchange().expect("the connections while a node is down");
+        let members = hosts.all[1 - n].json(&["status"])?["members"].clone();
+        let is_long = members["down"] == 1 && down_since.get_or_insert_with(Instant::now).elapsed() > LONG_ABSENCE;
+        if is_long { Ok(()) } else { Err(members.to_string()) }
+    });
+    expect_page(client, "http://db/", "db");
 }
 
 fn rules_return_after_a_flush(hosts: &Hosts, client: &Container) {

@@ -18,12 +18,13 @@ fn shop() -> String {
     let process = "  process: {command: '${DUNLIN} hello', ports: ['8090:8090'], environment: {PORT: 8090}, \
                    networks: [front], deploy: {placement: {constraints: [node.hostname == h2]}}}\n";
     [
-        "networks: {front: {}, back: {internal: true}, shared: {name: shared}}\nservices:\n",
+        "networks: {front: {}, back: {internal: true, ipam: {config: [{subnet: 172.28.0.0/24}]}}, shared: {name: shared}}\nservices:\n",
         &server("client", "h1", client),
         &server("web", "h2", probed),
-        &server("db", "h2", "networks: {back: {aliases: [database]}}"),
+        &server("db", "h2", "networks: {back: {aliases: [database], ipv4_address: 172.28.0.5}}"),
         &server("cache", "h1", "networks: [back]"),
         &server_with_deploy("pair", "mode: global, endpoint_mode: dnsrr", "networks: [front]"),
+        "  sidecar: {image: busybox, command: [httpd, -f, -p, '81', -h, /etc], network_mode: 'service:web'}\n",
         process,
     ]
     .concat()
@@ -81,6 +82,9 @@ fn names_lead_to_unpublished_ports(Stacks { client, blog_api, .. }: &Stacks) {
         expect_page(client, &format!("http://{name}/"), page);
     }
     expect_page(client, "http://client/", "client");
+    expect_page(client, "http://172.28.0.5/", "db");
+    // A container in the namespace of `web` serves at its address.
+    until("the sidecar", PATIENCE, || client.fetch("http://web:81/hosts"));
     // The external network connects both stacks, and each has its own `db` on port 80.
     expect_page(client, "http://api/", "api");
     expect_page(blog_api, "http://client/", "client");
@@ -168,6 +172,8 @@ fn options_of_the_default_network_still_work(hosts: &Hosts, Stacks { client, web
     assert_eq!(client.run(&["cat", "/sys/class/net/eth0/address"]).as_deref(), Ok("02:00:00:00:00:2a"));
     let resolver = client.run(&["cat", "/etc/resolv.conf"]).expect("the file");
     assert!(!resolver.contains("127.0.0.11"), "the engine's own resolver is bypassed: {resolver}");
+    let by_engine = client.run(&["nslookup", "-type=a", "db.", "127.0.0.11"]).expect("nginx configurations ask there");
+    assert!(by_engine.contains(&resolve_one(client, "db").to_string()), "{by_engine}");
 
     let _on_host = hosts.all[0].within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9100))).expect("a listener");
     let names = client.run(&["grep", "host.docker.internal", "/etc/hosts"]).expect("the name");

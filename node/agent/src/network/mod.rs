@@ -1,9 +1,10 @@
 //! This host's part of the service network: a WireGuard device, firewall rules, and the way from the core's map to both.
 //!
-//! The loop hands each new map to a worker, which applies it off the loop and repairs what others undo. The container
-//! driver starts a container only once the worker has applied its address. An agent that stops leaves device and rules
-//! in place, and the next one changes nothing before its node knows the whole cluster.
+//! The loop hands each new map to a worker, which applies it off the loop and repairs what others undo. The DNS server
+//! and the container driver get a map after the worker, so that no name and no container is ahead of the rules. An agent
+//! that stops leaves device and rules in place, and the next one changes nothing before its node knows the whole cluster.
 
+mod absent_agents;
 mod footprint;
 mod removal;
 mod settings;
@@ -20,9 +21,10 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::NodeNetwork;
 use dunlin_gossip::time::Instant;
 use dunlin_network::NetworkMap;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use absent_agents::AbsentAgents;
 pub use dunlin_tunnel::run as run_tunnel;
 pub(crate) use footprint::{Footprint, forget_key};
 pub(crate) use removal::remove_for_good;
@@ -62,6 +64,9 @@ struct Active {
     wanted: watch::Sender<Option<Wanted>>,
     status: watch::Receiver<WorkerStatus>,
     worker: JoinHandle<()>,
+    publisher: watch::Sender<Option<Arc<NetworkMap>>>,
+    absent_agents: AbsentAgents,
+    reports: mpsc::Sender<Report>,
     /// True if the core's map has changed since the worker got it.
     is_stale: bool,
     publish_at: Instant,
@@ -82,14 +87,15 @@ impl Network {
         }
     }
 
-    /// When [`Self::publish`] has a map to hand over.
+    /// When [`Self::publish`] has work to do.
     pub(crate) fn next_deadline(&self, node: &Node) -> Option<Instant> {
         let active = self.active.as_ref().ok()?;
-        (active.is_stale && node.has_come_up()).then_some(active.publish_at)
+        let due = active.is_stale.then_some(active.publish_at).into_iter().chain(active.absent_agents.next_deadline());
+        due.min().filter(|_| node.has_come_up())
     }
 
     /// Hands the core's map to the worker at the end of a turn, if it has changed and the pause is over.
-    /// Returns that map.
+    /// Returns the first map of this agent. The rules of the agent before serve until the worker has applied it.
     pub(crate) fn publish(&mut self, node: &Node) -> Option<Arc<NetworkMap>> {
         let active = self.active.as_mut().ok()?;
         // An earlier map may lack replicas whose connections the existing rules still carry.
@@ -102,15 +108,30 @@ impl Network {
             let has_restarts = |wanted: &Wanted| wanted.boots != read_boots(node, &wanted.map);
             active.is_stale |= active.wanted.borrow().as_ref().is_some_and(has_restarts);
         }
+        active.probe_hosts(began);
         if !active.is_stale || began < active.publish_at {
             return None;
         }
         active.is_stale = false;
-        let map = Arc::new(node.network_map()?);
-        active.wanted.send_replace(Some(Wanted { boots: read_boots(node, &map), map: Arc::clone(&map) }));
+        let map = active.absent_agents.complete(Arc::new(node.network_map()?), began);
+        let before = active.wanted.send_replace(Some(Wanted { boots: read_boots(node, &map), map: Arc::clone(&map) }));
         let ended = clock::now();
         active.publish_at = ended + (ended.since(began) * PAUSE).min(LONGEST_PAUSE);
-        Some(map)
+        before.is_none().then_some(map)
+    }
+
+    /// Lets the container driver act on a map that the rules enforce.
+    pub(crate) fn set_applied(&self, map: Arc<NetworkMap>) {
+        if let Ok(active) = &self.active {
+            active.publisher.send_replace(Some(map));
+        }
+    }
+
+    /// Notes that a host is up while its agent is away.
+    pub(crate) fn note_absent_agent(&mut self, node: NodeId) {
+        if let Ok(active) = &mut self.active {
+            active.absent_agents.note_refusal(node, clock::now());
+        }
     }
 
     /// Ends the worker. Device and rules stay.
@@ -118,6 +139,21 @@ impl Network {
         if let Ok(Active { wanted, worker, .. }) = self.active {
             drop(wanted);
             let _either = tokio::time::timeout(LAST_STEP, worker).await;
+        }
+    }
+}
+
+impl Active {
+    /// Probes the hosts that are in doubt, and asks for a new map if one of them has stopped answering.
+    fn probe_hosts(&mut self, now: Instant) {
+        self.is_stale |= self.absent_agents.has_expired(now);
+        for (node, address) in self.absent_agents.take_probes(now) {
+            let reports = self.reports.clone();
+            tokio::spawn(async move {
+                if absent_agents::is_refusing(address).await {
+                    let _agent_ends = reports.send(Report::AgentAbsent(node)).await;
+                }
+            });
         }
     }
 }

@@ -13,6 +13,7 @@ use dunlin_gossip::model::{NodeNetwork, TunnelInfo, TunnelKind};
 use dunlin_tunnel::{Kind, PrivateKey, Tunnel};
 use tokio::sync::{mpsc, watch};
 
+use super::absent_agents::AbsentAgents;
 use super::footprint::{self, Footprint};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
@@ -126,13 +127,16 @@ impl Network {
         };
         tracing::info!(device = footprint.device(), port, "the service network's tunnel is open: {}", tunnel.kind());
         drivers.join_network(NetworkLink { footprint, node: me, applied: applied.clone() });
-        let worker = Worker::new(me, footprint, (tunnel, firewall), load_pool(data), publisher, reports);
+        let worker = Worker::new(me, footprint, (tunnel, firewall), load_pool(data), reports.clone());
         let (wanted, maps) = watch::channel(None);
         let active = Active {
             header: NodeNetwork { tunnel: info, subnets: Vec::new() },
             wanted,
             status: worker.status(),
             worker: tokio::spawn(worker.run(maps)),
+            publisher,
+            absent_agents: AbsentAgents::default(),
+            reports,
             is_stale: true,
             publish_at: clock::now(),
             check_boots_at: clock::now(),

@@ -52,6 +52,10 @@ impl Part {
 pub(crate) enum Report {
     /// The host's routes, at first and at each change.
     Routes(RouteReport),
+    /// The worker has applied a map, or has failed to load its rules.
+    Applied { map: Arc<NetworkMap>, has_rules: bool },
+    /// A probe has found a host up and its agent away.
+    AgentAbsent(NodeId),
     /// Something that people should know.
     Event(NodeEvent),
     /// The worker has panicked.
@@ -86,7 +90,6 @@ pub(super) struct Worker {
     /// The routes that the loop has last heard of.
     routes: Option<Vec<Ipv4Net>>,
     ticks: u32,
-    applied: watch::Sender<Option<Arc<NetworkMap>>>,
     status: watch::Sender<WorkerStatus>,
     reports: mpsc::Sender<Report>,
 }
@@ -98,7 +101,6 @@ impl Worker {
         footprint: Footprint,
         (tunnel, firewall): (Tunnel, Firewall),
         wished_pool: Option<Ipv4Net>,
-        applied: watch::Sender<Option<Arc<NetworkMap>>>,
         reports: mpsc::Sender<Report>,
     ) -> Self {
         let status = watch::Sender::new(WorkerStatus {
@@ -111,7 +113,7 @@ impl Worker {
         });
         let (pending, routes) = (None, None);
         let mut worker =
-            Self { me, footprint, tunnel, firewall, wished_pool, pending, routes, ticks: 0, applied, status, reports };
+            Self { me, footprint, tunnel, firewall, wished_pool, pending, routes, ticks: 0, status, reports };
         worker.report_routes();
         worker
     }
@@ -162,10 +164,11 @@ impl Worker {
             !self.record_outcome(*part, outcome)
         });
         // Containers of one host reach each other without the tunnel, so only missing rules hold their starts up.
-        if !parts.contains(&Part::Firewall) {
+        let has_rules = !parts.contains(&Part::Firewall);
+        if has_rules {
             self.status.send_modify(|status| status.address = plan.address);
-            self.applied.send_replace(Some(Arc::clone(&wanted.map)));
         }
+        let _agent_ends = self.reports.blocking_send(Report::Applied { map: Arc::clone(&wanted.map), has_rules });
         self.pending = Some(pending).filter(|pending| !pending.parts.is_empty());
     }
 

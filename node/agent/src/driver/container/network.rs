@@ -80,9 +80,11 @@ pub(in crate::driver) struct Networks {
 }
 
 impl Drivers {
-    /// Fails if the engine is known to be unfit for the service network. An absent or slow engine passes.
+    /// Fails if the engine is known to be unfit for the service network. An absent engine passes.
     pub(crate) async fn check_engine_for_network(&self) -> Result<(), EngineObstacle> {
-        timeout(CHECK_PATIENCE, self.shared.engine.check_for_network()).await.unwrap_or(Ok(()))
+        let engine = &self.shared.engine;
+        let if_slow = if engine.is_bridge_elsewhere() { Err(EngineObstacle::Remote) } else { Ok(()) };
+        timeout(CHECK_PATIENCE, engine.check_for_network()).await.unwrap_or(if_slow)
     }
 
     /// Lets containers into the network. The agent calls it once, before the first command.
@@ -109,19 +111,23 @@ impl Engine {
         self.networks.link.get().ok_or_else(|| "this node takes no part in the service network".to_owned())
     }
 
+    /// True if the engine's default network is not in this host's network namespace.
+    fn is_bridge_elsewhere(&self) -> bool {
+        self.bridge().is_some_and(|bridge| !host::has_address(bridge))
+    }
+
     async fn check_for_network(&self) -> Result<(), EngineObstacle> {
         if !self.has_unix_socket() {
             return Err(EngineObstacle::Remote);
         }
         let Ok(docker) = self.client() else { return Ok(()) };
-        let is_elsewhere = self.bridge().is_some_and(|bridge| !host::has_address(bridge));
         let (info, version) = tokio::join!(call(docker.info()), call(docker.version()));
         let (info, version) = (info.unwrap_or_default(), version.unwrap_or_default());
         if version.components.iter().flatten().any(|component| component.name.starts_with("Podman")) {
             Err(EngineObstacle::Podman)
         } else if info.security_options.iter().flatten().any(|option| option == "name=rootless") {
             Err(EngineObstacle::Rootless)
-        } else if is_elsewhere || !sees_host(&info).await {
+        } else if self.is_bridge_elsewhere() || !sees_host(&info).await {
             Err(EngineObstacle::Remote)
         } else {
             Ok(())
