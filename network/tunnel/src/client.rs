@@ -19,7 +19,7 @@ use crate::control::{self, LOCK_FILE, LOG_FILE, Request, SOCKET_FILE, Summary};
 /// A process that does not answer or exit within this time counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two checks whether a killed process has released something.
-pub(crate) const RELEASE_POLL: Duration = Duration::from_millis(10);
+pub(crate) const RELEASE_POLL: Duration = Duration::from_millis(25);
 
 /// A connection to the process.
 #[derive(Debug)]

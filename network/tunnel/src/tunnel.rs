@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use crate::device::Device;
 use crate::netlink::Netlink;
 use crate::paths::Paths;
-use crate::routes::Routing;
+use crate::routes::{Link, Routing};
 use crate::{Error, Kind, Peer, PeerStatus, PrivateKey, PublicKey};
 
 /// IPv6's minimum. With WireGuard's 80 bytes it still fits through PPPoE and most VPNs.
@@ -179,9 +179,8 @@ impl Tunnel {
     fn check_device(&mut self, repairs: &mut Vec<Repair>) -> Result<Option<u64>, Error> {
         let link =
             self.routing.find_link(&self.config.device).map_err(Error::during("look for the tunnel's device"))?;
-        let is_intact = |link: &crate::routes::Link| {
-            link.index == self.device.index && link.is_up && link.mtu == u32::from(self.config.mtu)
-        };
+        let is_intact =
+            |link: &Link| link.index == self.device.index && link.is_up && link.mtu == u32::from(self.config.mtu);
         let repair = match link.filter(is_intact).map(|link| self.device.count_packets(&link)) {
             Some(Some(packets)) => return Ok(Some(packets)),
             Some(None) => Repair::Process,

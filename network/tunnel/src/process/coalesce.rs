@@ -172,7 +172,7 @@ mod tests {
             for (position, value, length) in (0..64 * 256).map(|case| (case / 256, case as u8, case % 83)) {
                 let mut damaged = segments[1].clone();
                 damaged[position] = value;
-                damaged.truncate(if case_is_short(value) { length } else { usize::MAX });
+                damaged.truncate(if length % 2 == 0 { length } else { usize::MAX });
                 split_all((offload, damaged.clone()));
                 let written = join_all(&[segments[0].clone(), damaged.clone()]);
                 let total: usize = written.iter().map(|(_, packet)| packet.len()).sum();
@@ -180,9 +180,5 @@ mod tests {
                 assert_eq!(total + saved, segments[0].len() + damaged.len());
             }
         }
-    }
-
-    fn case_is_short(value: u8) -> bool {
-        value.is_multiple_of(3)
     }
 }
