@@ -253,7 +253,10 @@ fn run_source(source: &Source, options: &RunOptions, is_recorded: bool, watch: &
             }
             let (mut outcome, recording) = run_one(source.scenario(seed, options.nodes), seed, is_recorded, watch);
             let again = options.again(seed);
-            outcome.violations.iter_mut().for_each(|broken| broken.detail.push_str(&format!(" [again: {again}]")));
+            for broken in &mut outcome.violations {
+                broken.detail.push_str(&format!(" [again: {again}]"));
+                broken.again = Some(again.clone());
+            }
             done.push((outcome, recording));
         }
     };

@@ -31,7 +31,7 @@ fn first_violation((scenario, seed): &Run) -> Option<Violation> {
         RunOptions { scenario: scenario.clone(), nodes: Some(HOSTS), seeds: *seed..=*seed, jobs: 1, json: true };
     match run(&options) {
         Ok(outcomes) => outcomes.into_iter().flat_map(|outcome| outcome.violations).next(),
-        Err(text) => Some(Violation { invariant: "panic".to_owned(), at_s: 0.0, detail: text }),
+        Err(text) => Some(Violation { invariant: "panic".to_owned(), at_s: 0.0, detail: text, ..Violation::default() }),
     }
 }
 

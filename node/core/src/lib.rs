@@ -47,3 +47,4 @@ pub mod view;
 pub use boot::Base;
 pub use counts::Counts;
 pub use engine::Node;
+pub use poison::PLANTED_PANIC;

@@ -44,13 +44,13 @@ impl Skip {
     }
 }
 
+/// The message of a panic that a test has planted. The simulator tells it from a real panic by this constant.
+pub const PLANTED_PANIC: &str = "a poison record was swallowed (as a test asked for)";
+
 /// For tests alone: panics over a service whose environment asks for it at this place, `read` or `act`.
 #[cfg(feature = "poison")]
 pub(crate) fn panic_if_poisoned_for_tests(service: &dunlin_gossip::model::Service, place: &str) {
-    assert!(
-        service.spec.environment.get("POISON_FOR_TESTS").is_none_or(|wanted| wanted != place),
-        "a poison record was swallowed (as a test asked for)"
-    );
+    assert!(service.spec.environment.get("POISON_FOR_TESTS").is_none_or(|wanted| wanted != place), "{PLANTED_PANIC}");
 }
 
 /// Without the feature there is no poison.

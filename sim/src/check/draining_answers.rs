@@ -5,6 +5,7 @@ pub(crate) mod state;
 
 use dunlin_gossip::model::AllocId;
 
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::workload::Process;
@@ -20,7 +21,12 @@ impl World {
         let kept = partings.ends(*now, replica, no);
         if kept || answers.has(no, &replica.service, &(replica.slot, host.id)) {
             truth.figures.early_signals += 1;
-            truth.figures.counted("early-signals", *now, format_args!("{replica} on host {no}"));
+            truth.figures.counted(
+                "early-signals",
+                *now,
+                Subjects::of_replica(replica, [no]),
+                format_args!("{replica} on host {no}"),
+            );
         }
     }
 }

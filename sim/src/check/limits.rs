@@ -2,6 +2,7 @@
 
 use super::{p3_crons, p7_share};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::trace::concern::When;
 use crate::trace::measure::seconds;
 use crate::world::World;
@@ -20,31 +21,39 @@ impl World {
     }
 }
 
+/// One case of what is counted: its subjects and its text.
+type Witness = (Subjects, String);
+
 /// What is counted once the run is over: how much there is of it, and to whom it happened.
-fn counted_now(world: &World) -> [(&'static str, u64, Option<String>); 5] {
+fn counted_now(world: &World) -> [(&'static str, u64, Option<Witness>); 5] {
     let limits = world.scenario.limits;
-    let on = |no: HostNo| format!("host {no}");
+    let on = |no: HostNo| (Subjects::of_hosts([no]), format!("host {no}"));
     let renewed = world.hosts.iter().filter_map(|host| Some((host.node.as_ref()?.gossip().renewals(), host.no)));
     // Reads every record of every agent, so only where it is asked for.
     let remains = limits.remains.and_then(|_| remains(world));
     let left_out: Vec<HostNo> = world.hosts.iter().filter(|host| !host.skip.is_empty()).map(|host| host.no).collect();
     let unshared = limits.unshared.map_or_else(Vec::new, |_| p7_share::unshared(world));
     let lost = if limits.lost_runs.is_some() { p3_crons::lost(world) } else { Vec::new() };
+    let run = |replica| (Subjects::of_replica(replica, []), format!("{replica}: {}", world.truth.last_events(replica)));
     [
         ("renewals", world.renewals(), renewed.max().map(|(_, no)| on(no))),
         ("remains", remains.map_or(0, |(most, _)| most), remains.map(|(_, no)| on(no))),
         ("left-out", left_out.len() as u64, left_out.first().copied().map(on)),
         ("unshared", unshared.len() as u64, unshared.first().copied().map(on)),
-        ("lost-runs", lost.len() as u64, lost.into_iter().next()),
+        ("lost-runs", lost.len() as u64, lost.first().map(run)),
     ]
 }
 
 /// One line for each figure beyond its limit, and when that was of which it tells.
-pub(super) fn check(world: &mut World) -> Vec<(String, When)> {
+pub(super) fn check(world: &mut World) -> Vec<(Subjects, String, When)> {
     let (limits, hosts, now) = (world.scenario.limits, world.scenario.hosts, world.now);
     let ends = counted_now(world);
     let figures = &mut world.truth.figures;
-    ends.iter().for_each(|(name, _, whom)| whom.iter().for_each(|whom| figures.counted(name, now, whom)));
+    for (name, _, witness) in &ends {
+        if let Some((about, what)) = witness {
+            figures.counted(name, now, about.clone(), what);
+        }
+    }
     let [renewals, remains, left_out, unshared, lost_runs] = ends.map(|(_, figure, _)| figure);
     let surplus_moves = figures.moves.saturating_sub(figures.moves_minimum);
     let counts = [
@@ -84,9 +93,9 @@ pub(super) fn check(world: &mut World) -> Vec<(String, When)> {
     let told = counts.chain(times).map(|(name, text)| match figures.cases.get(name) {
         Some(case) => {
             let since = (case.time > 0).then(|| case.at - case.time);
-            (format!("{text}; {}", case.what), When { since, at: case.at })
+            (case.about.clone().with_topic(name), format!("{text}; {}", case.what), When { since, at: case.at })
         }
-        None => (text, When { since: None, at: now }),
+        None => (Subjects::default().with_topic(name), text, When { since: None, at: now }),
     });
     told.collect()
 }

@@ -30,6 +30,7 @@ pub(crate) mod p8_answers;
 pub(crate) mod p8_honest_names;
 mod service_network;
 pub(crate) mod state;
+pub(crate) mod subjects;
 pub(crate) mod truth;
 
 use crate::trace::concern::{Concern, When};
@@ -41,6 +42,7 @@ use crate::world::host_names::HostNames;
 use crate::world::net::HostNo;
 use crate::world::queue::{MS, Nanos, SECOND};
 use state::Violation;
+use subjects::Subjects;
 
 /// While something is on its way to all, it is looked at so often; and first so long after it began.
 const BUSY_PAUSE: Nanos = 50 * MS;
@@ -54,6 +56,7 @@ const SETTLED_PAUSE: Nanos = 4 * SECOND;
 /// An eventual promise that does not hold now.
 pub(crate) struct Broken {
     pub(crate) invariant: &'static str,
+    pub(crate) about: Subjects,
     pub(crate) detail: String,
 }
 
@@ -74,20 +77,30 @@ impl World {
     }
 
     /// A promise was broken.
-    pub(crate) fn violation(&mut self, invariant: &str, detail: String) {
-        self.violation_when(invariant, detail, When { since: None, at: self.now });
+    pub(crate) fn violation(&mut self, invariant: &str, about: Subjects, detail: String) {
+        self.violation_when(invariant, about, detail, When { since: None, at: self.now });
     }
 
     /// The same, where what it is about was at another time.
-    fn violation_when(&mut self, invariant: &str, detail: String, when: When) {
+    fn violation_when(&mut self, invariant: &str, about: Subjects, detail: String, when: When) {
         if self.checks.violations.len() >= MAX_VIOLATIONS {
             return;
         }
         let (seed, at_s) = (self.seed.0, seconds(self.now));
-        let concern = Concern::of(self, self.checks.violations.len(), &detail, when);
+        let concern = Concern::of(self, self.checks.violations.len(), &about, when);
         self.checks.concerns.extend(concern);
-        let detail = format!("seed {seed}, {at_s:.3}s: {}", HostNames::new(&self.hosts).named(&detail));
-        self.checks.violations.push(Violation { invariant: invariant.to_owned(), at_s, detail });
+        let what = HostNames::new(&self.hosts).named(&detail);
+        let detail = format!("seed {seed}, {at_s:.3}s: {what}");
+        let Subjects { topic, replica, .. } = about;
+        self.checks.violations.push(Violation {
+            invariant: invariant.to_owned(),
+            at_s,
+            detail,
+            what,
+            again: None,
+            topic,
+            replica,
+        });
     }
 
     /// Who is there has changed: from now on it is measured how long everyone takes to know.
@@ -155,7 +168,11 @@ impl World {
                     let was_fresh = self.checks.last_settled.is_some_and(|at| at + FRESH >= now);
                     let is_late = !self.checks.is_settled && !was_fresh;
                     if is_late && !std::mem::replace(&mut self.checks.is_late, true) {
-                        self.violation(broken.invariant, format!("not settled in time: {}", broken.detail));
+                        self.violation(
+                            broken.invariant,
+                            broken.about,
+                            format!("not settled in time: {}", broken.detail),
+                        );
                     }
                 }
             }
@@ -196,28 +213,32 @@ impl World {
             && !self.checks.is_late
             && let Err(broken) = self.settled()
         {
-            self.violation(broken.invariant, format!("had come true and does not hold at the end: {}", broken.detail));
+            self.violation(
+                broken.invariant,
+                broken.about,
+                format!("had come true and does not hold at the end: {}", broken.detail),
+            );
         }
         if let Err(broken) = p2_last_word::check(self) {
-            self.violation(broken.invariant, broken.detail);
+            self.violation(broken.invariant, broken.about, broken.detail);
         }
         if let Err(broken) = p2_durability::check(self) {
-            self.violation(broken.invariant, broken.detail);
+            self.violation(broken.invariant, broken.about, broken.detail);
         }
         if let Err(broken) = p2_versions::check(self) {
-            self.violation(broken.invariant, broken.detail);
+            self.violation(broken.invariant, broken.about, broken.detail);
         }
         if let Err(broken) = p2_unknown_kinds::check(self) {
-            self.violation(broken.invariant, broken.detail);
+            self.violation(broken.invariant, broken.about, broken.detail);
         }
-        for (text, when) in limits::check(self) {
-            self.violation_when("limits", text, when);
+        for (about, text, when) in limits::check(self) {
+            self.violation_when("limits", about, text, when);
         }
         for no in 0..self.hosts.len() {
             p8_honest_names::check_all(self, u32::try_from(no).unwrap_or(u32::MAX));
         }
-        for text in self.toothless() {
-            self.violation("fault", text);
+        for (topic, text) in self.toothless() {
+            self.violation("fault", Subjects::default().with_topic(topic), text);
         }
     }
 }

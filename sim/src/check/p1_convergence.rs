@@ -5,6 +5,7 @@ use dunlin_gossip::id::NodeId;
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
@@ -17,7 +18,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         let why = if world.net.is_parted(first, other) { "; a cut is still there: end it with `heal`" } else { "" };
         let states = format!("({expected:016x}, {hash:016x})");
         let detail = format!("host {first} and host {other} hold different states {states}{why}");
-        Err(Broken { invariant: "p1-convergence", detail })
+        Err(Broken { invariant: "p1-convergence", about: Subjects::of_hosts([first, other]), detail })
     })
 }
 

@@ -6,6 +6,7 @@ use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::AllocId;
 use dunlin_gossip::wire::{Record, RecordId, codec};
 
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
@@ -36,7 +37,7 @@ pub(crate) fn check_persist(world: &mut World, no: HostNo, ops: &[PersistOp]) {
         early.then(|| format!("host {no} holds its own {:?} before its disk does", record.id()))
     };
     if let Some(detail) = ops.iter().filter_map(&mut is_early).last() {
-        world.violation("p2-disk-first", detail);
+        world.violation("p2-disk-first", Subjects::of_hosts([no]), detail);
     }
 }
 
@@ -45,7 +46,11 @@ pub(crate) fn check_start(world: &mut World, no: HostNo, alloc: AllocId) {
     let host = &world.hosts[no as usize];
     let claim = RecordId::allocation(host.id, alloc);
     if !host.disk.image.has(&codec::encode(&claim)) {
-        world.violation("p2-disk-first", format!("host {no} starts {alloc:?}, whose claim is not on its disk"));
+        world.violation(
+            "p2-disk-first",
+            Subjects::of_hosts([no]),
+            format!("host {no} starts {alloc:?}, whose claim is not on its disk"),
+        );
     }
 }
 

@@ -13,6 +13,7 @@ use dunlin_gossip::wire::RecordId;
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::operators::promise::Promise;
 use crate::operators::stack;
 use crate::world::World;
@@ -20,7 +21,7 @@ use crate::world::net::HostNo;
 
 /// At the end.
 pub(super) fn check(world: &World) -> Result<(), Broken> {
-    let broken = |detail| Err(Broken { invariant: "p2-durability", detail });
+    let broken = |about, detail| Err(Broken { about, invariant: "p2-durability", detail });
     let counts = |no: &HostNo| world.faults.is_judged(*no) && !world.hosts[*no as usize].is_removed;
     let kept = |promise: &&Promise| promise.holders.iter().any(counts);
     for host in world.judged() {
@@ -31,10 +32,16 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 let siblings = node_view::siblings(node, register);
                 let is_kept = promise.is_among(siblings) || siblings.is_empty() && is_collected(world, node, promise);
                 if !is_kept {
-                    return broken(format!("host {} has lost {register:?}, {place}", host.no));
+                    return broken(
+                        Subjects::of_hosts([host.no, promise.by]),
+                        format!("host {} has lost {register:?}, {place}", host.no),
+                    );
                 }
                 if is_beaten(node, promise, register) {
-                    return broken(format!("host {} has an earlier write of {register:?} in force, {place}", host.no));
+                    return broken(
+                        Subjects::of_hosts([host.no, promise.by]),
+                        format!("host {} has an earlier write of {register:?} in force, {place}", host.no),
+                    );
                 }
             }
         }
@@ -44,7 +51,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             if forced != due {
                 let detail =
                     format!("host {} has stamp {forced:?} of {service} in force, its registers say {due:?}", host.no);
-                return broken(detail);
+                return broken(Subjects::of_service(service, [host.no]), detail);
             }
         }
     }

@@ -6,6 +6,7 @@ use dunlin_gossip::model::Mode;
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::scenario::{Action, Step};
 use crate::world::World;
 use crate::world::host::Host;
@@ -35,5 +36,5 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
     };
     let found = world.judged().find_map(|host| differs(host).map(|what| (host.no, what)));
     let Some((no, what)) = found else { return Ok(()) };
-    Err(Broken { invariant: "p2-durability", detail: format!("host {no} has {what}") })
+    Err(Broken { invariant: "p2-durability", about: Subjects::of_hosts([no]), detail: format!("host {no} has {what}") })
 }

@@ -7,6 +7,7 @@ use dunlin_gossip::wire::{Grasp, RecordId, WireVersion, codec, rehearsal};
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::operators::stack;
 use crate::world::World;
 use crate::world::host::Host;
@@ -23,7 +24,7 @@ pub(crate) fn check_frame(world: &mut World, from: HostNo, to: HostNo, before: u
         let version = world.hosts[to as usize].wire.0;
         let detail =
             format!("host {from} sends host {to}, which speaks version {version}, a frame that it cannot read");
-        world.violation("p2-unknown-kinds", detail);
+        world.violation("p2-unknown-kinds", Subjects::of_hosts([from, to]), detail);
     }
 }
 
@@ -45,7 +46,7 @@ pub(super) fn check(world: &mut World) -> Result<(), Broken> {
     let place = codec::encode(&register);
     let World { hosts, operator, faults, .. } = world;
     let is_kept = |holder: &HostNo| faults.is_judged(*holder);
-    let broken = |detail| Err(Broken { invariant: "p2-unknown-kinds", detail });
+    let broken = |about, detail| Err(Broken { about, invariant: "p2-unknown-kinds", detail });
     let promises = operator.promises.iter().filter(|promise| promise.registers.contains(&register));
     let kept: Vec<_> = promises.filter(|promise| promise.holders.iter().any(is_kept)).collect();
     for host in hosts.iter_mut().filter(|host| faults.is_judged(host.no)) {
@@ -58,12 +59,15 @@ pub(super) fn check(world: &mut World) -> Result<(), Broken> {
                 "the disk of host {no} has lost {register:?}, acknowledged by host {} with stamp {}",
                 promise.by, promise.hlc
             );
-            return broken(detail);
+            return broken(Subjects::of_hosts([*no, promise.by]), detail);
         }
         let written = node_view::value(node, &register);
         let is_read = written.is_none_or(|record| record.payload().is_some_and(|p| rehearsal::read(p).is_some()));
         if *wire == WireVersion::NEXT && !is_read {
-            return broken(format!("host {no} cannot read {register:?}, which its own version wrote"));
+            return broken(
+                Subjects::of_hosts([*no]),
+                format!("host {no} cannot read {register:?}, which its own version wrote"),
+            );
         }
     }
     Ok(())

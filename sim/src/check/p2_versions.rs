@@ -10,6 +10,7 @@ use dunlin_gossip::wire::RecordId;
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::operators::promise::Promise;
 use crate::scenario::{Action, Step};
 use crate::world::World;
@@ -42,7 +43,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             if let Some(host) = world.judged().find(|host| host.node.as_deref().is_some_and(holds_it)) {
                 let (no, by) = (host.no, promise.by);
                 let detail = format!("host {no} has version {replaced} of {key}, which a deploy at host {by} replaced");
-                return Err(Broken { invariant: "p2-durability", detail });
+                return Err(Broken { invariant: "p2-durability", about: Subjects::of_service(key, [no, by]), detail });
             }
         }
     }

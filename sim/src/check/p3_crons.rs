@@ -8,6 +8,7 @@ use dunlin_gossip::model::{Cron, Mode, Overlap, ReplicaKey, Service, ServiceKey,
 
 use super::{Broken, p3_progress};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::clock::Clock;
@@ -53,7 +54,7 @@ pub(super) fn note(world: &mut World, replica: &ReplicaKey) {
     let is_forbidden = cron.is_some_and(|cron| cron.overlap == Overlap::Forbid);
     if others > 0 && is_forbidden {
         world.truth.figures.overlaps += 1;
-        world.truth.figures.counted("overlaps", world.now, replica);
+        world.truth.figures.counted("overlaps", world.now, Subjects::of_replica(replica, []), replica);
         world.truth.note(world.now, replica, "it begins beside another run");
     }
     world.truth.begun.insert((replica.service.clone(), due), world.now);
@@ -83,7 +84,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         if cron.overlap != Overlap::Allow && running.len() > 1 {
             let last = events(running.last().copied().unwrap_or_default());
             let detail = format!("{key}: the runs {running:?} are under way at once, which is not allowed; {last}");
-            return Err(Broken { invariant: "p5-overlap", detail });
+            return Err(Broken { invariant: "p5-overlap", about: Subjects::of_service(&key, []), detail });
         }
         let Some(due) = latest_due(world, &cron) else { continue };
         let Behaviour { reserve, fail_one_in, .. } = Behaviour::of(&service.spec.workload);
@@ -103,7 +104,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             || p3_progress::with_room(world, &reserve, service.spec.priority, Some((&replica, &service))).is_none();
         if !is_excused {
             let detail = format!("{key}: the run due at {due} is neither done nor under way; {}", events(due));
-            return Err(Broken { invariant: "p3-cron", detail });
+            return Err(Broken { invariant: "p3-cron", about: Subjects::of_service(&key, []), detail });
         }
     }
     Ok(())
@@ -139,7 +140,7 @@ fn is_crowded_out(world: &World, key: &ServiceKey, due: u64) -> bool {
 }
 
 /// Runs that were begun, and are neither done nor under way, though nothing has taken their place.
-pub(super) fn lost(world: &World) -> Vec<String> {
+pub(super) fn lost(world: &World) -> Vec<ReplicaKey> {
     let mut lost = Vec::new();
     let now = wall_s(world.now);
     for (key, cron, _) in wanted(world) {
@@ -157,8 +158,7 @@ pub(super) fn lost(world: &World) -> Vec<String> {
             let is_past = is_past(world, &key, *due, &cron);
             let is_done = is_done_or_going_on(world, &key, *due, cron.job.completions);
             if !is_done && !is_past && !is_replaced && !running.contains(due) && due + BOUND_S < now {
-                let replica = ReplicaKey { service: key.clone(), slot: Slot::Run(*due, 1) };
-                lost.push(format!("{replica}: {}", world.truth.last_events(&replica)));
+                lost.push(ReplicaKey { service: key.clone(), slot: Slot::Run(*due, 1) });
             }
         }
     }

@@ -6,6 +6,7 @@ use dunlin_gossip::model::ReplicaKey;
 
 use super::{Broken, p3_progress, p5_rollouts, p6_at_most_one};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::host::Host;
@@ -41,7 +42,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         if node_view::drained_until(node, host.id).is_some_and(|until| until <= host.clock.wall(world.now)) {
             let events = world.truth.last_events(replica);
             let detail = format!("{replica} runs on host {} beyond the deadline of its drain; {events}", run.host);
-            return Err(Broken { invariant: "p3-drain", detail });
+            return Err(Broken { invariant: "p3-drain", about: Subjects::of_replica(replica, [run.host]), detail });
         }
         let service = wanted.iter().find(|(key, _)| *key == replica.service);
         // What ends by itself is let end.
@@ -72,7 +73,11 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 "{replica} runs on host {}, which is drained, though host {} has room, which says: {says}; {events}",
                 run.host, other.no
             );
-            return Err(Broken { invariant: "p3-drain", detail });
+            return Err(Broken {
+                invariant: "p3-drain",
+                about: Subjects::of_replica(replica, [run.host, other.no]),
+                detail,
+            });
         }
     }
     Ok(())
@@ -96,7 +101,12 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, ended: R
     // Of what one at most may run, none is ready elsewhere before.
     if wants && !is_elsewhere && !ended.is_lone {
         world.truth.figures.drain_losses += 1;
-        world.truth.figures.counted("drain-losses", world.now, format_args!("{replica} stopped on host {no}"));
+        world.truth.figures.counted(
+            "drain-losses",
+            world.now,
+            Subjects::of_replica(replica, [no]),
+            format_args!("{replica} stopped on host {no}"),
+        );
         world.truth.note(world.now, replica, "a drain stops what is ready nowhere else");
     }
 }

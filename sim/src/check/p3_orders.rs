@@ -3,6 +3,7 @@
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::host::Host;
 
@@ -17,7 +18,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         if let Some((replica, why)) = banned.next() {
             let (no, events) = (host.no, world.truth.last_events(replica));
             let detail = format!("{replica} runs on host {no}, where it must not be: {why}; {events}");
-            return Err(Broken { invariant: "p3-orders", detail });
+            return Err(Broken { invariant: "p3-orders", about: Subjects::of_replica(replica, [no]), detail });
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use dunlin_gossip::model::{Mode, ReplicaKey, Resources, RestartCondition, Servic
 
 use super::{Broken, p3_crons, p3_dependencies, p3_drain, p5_jobs, p5_rollouts, p6_at_most_one};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::check::truth::{Run, Wanted};
 use crate::operators::stack;
 use crate::scenario::ServiceLine;
@@ -91,7 +92,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 let detail = format!(
                     "{replica} does not run at version {version} though host {no} has room, which says: {says}; {events}"
                 );
-                return Err(Broken { invariant: "p3-progress", detail });
+                return Err(Broken { invariant: "p3-progress", about: Subjects::of_replica(&replica, [no]), detail });
             }
         }
     }
@@ -123,7 +124,7 @@ fn everywhere(world: &World, service: &ServiceKey, specification: &Service) -> R
             let events = world.truth.last_events(&replica);
             let what = if is_job { "is neither done nor under way" } else { "does not run" };
             let detail = format!("{replica} {what} on host {}, which says: {says}; {events}", host.no);
-            return Err(Broken { invariant: "p3-progress", detail });
+            return Err(Broken { invariant: "p3-progress", about: Subjects::of_replica(&replica, [host.no]), detail });
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use dunlin_gossip::model::{ReplicaKey, ServiceSpec, WHOLE};
 
 use super::Broken;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::net::HostNo;
 use crate::world::workload::Process;
@@ -20,11 +21,19 @@ pub(crate) fn check(world: &mut World, no: HostNo, replica: &ReplicaKey) {
     let (used, capacity) = (Room { base: used, further }, Room { base: host.capacity, further: host.supply.further });
     if !capacity.holds(&used) {
         let events = world.truth.last_events(replica);
-        world.violation("p4-overcommit", format!("host {no} runs {used:?} on {capacity:?}; {replica}: {events}"));
+        world.violation(
+            "p4-overcommit",
+            Subjects::of_replica(replica, [no]),
+            format!("host {no} runs {used:?} on {capacity:?}; {replica}: {events}"),
+        );
     }
     for what in [given_twice(world, no, replica), crowded(world, no, replica)].into_iter().flatten() {
         let events = world.truth.last_events(replica);
-        world.violation("p4-overcommit", format!("host {no} gives {what}; {replica}: {events}"));
+        world.violation(
+            "p4-overcommit",
+            Subjects::of_replica(replica, [no]),
+            format!("host {no} gives {what}; {replica}: {events}"),
+        );
     }
 }
 
@@ -37,7 +46,7 @@ pub(super) fn check_learnt(world: &World) -> Result<(), Broken> {
         let reserved = host.node.as_ref().map(|node| node_view::reserved(node, host.id)).unwrap_or_default();
         if !host.capacity.holds(&reserved) {
             let detail = format!("host {} has {:?}, and its claims reserve {reserved:?}", host.no, host.capacity);
-            return Err(Broken { invariant: "p4-overcommit", detail });
+            return Err(Broken { invariant: "p4-overcommit", about: Subjects::of_hosts([host.no]), detail });
         }
     }
     Ok(())

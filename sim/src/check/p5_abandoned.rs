@@ -6,6 +6,7 @@
 use dunlin_gossip::model::{Mode, ReplicaKey};
 
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::net::HostNo;
@@ -20,7 +21,12 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, version:
     let several = !matches!(service.mode, Mode::Replicated(0 | 1)) && service.mode.job().is_none();
     if several && !of_service.any(|(_, runs)| ready(runs)) {
         world.truth.figures.outages += 1;
-        world.truth.figures.counted("outages", world.now, format_args!("{replica} stopped on host {no}"));
+        world.truth.figures.counted(
+            "outages",
+            world.now,
+            Subjects::of_replica(replica, [no]),
+            format_args!("{replica} stopped on host {no}"),
+        );
         world.truth.note(world.now, replica, "nothing of its service is ready");
     }
     let wants = node_view::wants(node, replica) && Behaviour::of(&service.spec.workload).version == version;
@@ -28,7 +34,12 @@ pub(crate) fn note(world: &mut World, no: HostNo, replica: &ReplicaKey, version:
     // A slot of a job that has begun anew may be waiting for its turn.
     if wants && service.mode.job().is_none() && !world.hosts.iter().any(owns) {
         world.truth.figures.abandoned += 1;
-        world.truth.figures.counted("abandoned", world.now, format_args!("{replica} stopped on host {no}"));
+        world.truth.figures.counted(
+            "abandoned",
+            world.now,
+            Subjects::of_replica(replica, [no]),
+            format_args!("{replica} stopped on host {no}"),
+        );
         world.truth.note(world.now, replica, "nobody holds himself for its owner");
     }
 }

@@ -14,6 +14,7 @@ use dunlin_gossip::model::{Mode, ReplicaKey, Service, ServiceKey, Slot};
 
 use super::{Broken, p3_crons, p3_progress};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::queue::{Nanos, SECOND};
 use crate::world::workload::Behaviour;
@@ -34,7 +35,12 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
         world.truth.figures.reruns += 1;
         world.truth.note(world.now, replica, "it runs again, though it has finished");
         let events = world.truth.last_events(replica);
-        world.truth.figures.counted("reruns", world.now, format_args!("{replica} ({events})"));
+        world.truth.figures.counted(
+            "reruns",
+            world.now,
+            Subjects::of_replica(replica, []),
+            format_args!("{replica} ({events})"),
+        );
     }
     let is_of = |line: &&crate::scenario::ServiceLine| line.name == replica.service.service.as_str();
     let most = world.scenario.services.iter().find(is_of).map_or(0, |line| line.parallelism);
@@ -43,7 +49,7 @@ pub(crate) fn note(world: &mut World, replica: &ReplicaKey, behaviour: &Behaviou
     let under_way = of_service.filter(|(_, runs)| runs.iter().any(|run| run.version == behaviour.version)).count();
     if most > 0 && !is_run && under_way > usize::try_from(most).unwrap_or(usize::MAX) {
         world.truth.figures.crowded += 1;
-        world.truth.figures.counted("crowded", world.now, replica);
+        world.truth.figures.counted("crowded", world.now, Subjects::of_replica(replica, []), replica);
         world.truth.note(world.now, replica, "it begins out of its turn");
     }
 }
@@ -67,7 +73,11 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             (behaviour.is_bad() && is_bounded && has_room()).then_some("can only fail, and has not failed for good")
         };
         if let Some(what) = what {
-            return Err(Broken { invariant: "p5-jobs", detail: format!("{key} {what}") });
+            return Err(Broken {
+                invariant: "p5-jobs",
+                about: Subjects::of_service(&key, []),
+                detail: format!("{key} {what}"),
+            });
         }
     }
     Ok(())

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey, Slot};
 
 use super::{Broken, p3_crons, p3_drain, p3_progress, p5_jobs, p5_rollouts, p7_share};
+use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::workload::Behaviour;
@@ -50,7 +51,11 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
                 runs.iter().map(|run| format!("host {} at version {}", run.host, run.version)).collect();
             let (hosts, events) = (hosts.join(" and "), world.truth.last_events(replica));
             let detail = format!("{replica} runs on {hosts}, wanted version {version:?}; {events}");
-            return Err(Broken { invariant: "p5-one-claim", detail });
+            return Err(Broken {
+                invariant: "p5-one-claim",
+                about: Subjects::of_replica(replica, runs.iter().map(|run| run.host)),
+                detail,
+            });
         }
     }
     Ok(())

@@ -12,6 +12,7 @@ use dunlin_core::query::{self, RolloutRow};
 use dunlin_gossip::model::{FailureAction, Mode, Promotion, ReplicaKey, Service, ServiceKey, Slot, UpdateOrder};
 
 use super::{Broken, p3_dependencies, p3_progress, p6_at_most_one};
+use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::workload::Behaviour;
@@ -75,7 +76,7 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             continue;
         };
         let behaviour = Behaviour::of(&specification.spec.workload);
-        let broken = |detail| Err(Broken { invariant: "p5-rollouts", detail });
+        let broken = |about, detail| Err(Broken { about, invariant: "p5-rollouts", detail });
         let has_way_back = || {
             leads_back(world, &service)
                 && row(world, &service).is_some_and(|row| row.from.is_some() && row.state != "paused")
@@ -90,7 +91,10 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
         };
         let asks_for_it = line.rollout.update.on_failure == FailureAction::Rollback;
         if asks_for_it && behaviour.is_bad() && has_way_back() && was_tried() {
-            return broken(format!("{service} is in force at version {}, which failed", behaviour.version));
+            return broken(
+                Subjects::of_service(&service, []),
+                format!("{service} is in force at version {}, which failed", behaviour.version),
+            );
         }
         let Some(canary) = line.rollout.canary.filter(|_| waits_for_a_word(world, &service)) else { continue };
         let of_service = world.truth.runs.iter().filter(|(replica, _)| replica.service == service);
@@ -99,7 +103,10 @@ pub(super) fn check(world: &World) -> Result<(), Broken> {
             if !is_canary && runs.iter().any(|run| run.version == behaviour.version) {
                 let events = world.truth.last_events(replica);
                 let version = behaviour.version;
-                return broken(format!("{replica} runs version {version}, which is not promoted; {events}"));
+                return broken(
+                    Subjects::of_replica(replica, []),
+                    format!("{replica} runs version {version}, which is not promoted; {events}"),
+                );
             }
         }
     }

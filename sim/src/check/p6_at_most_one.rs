@@ -8,6 +8,7 @@ use dunlin_core::lease::terms::{HELD, KILL};
 use dunlin_gossip::model::{AllocId, ReplicaKey, VoterList};
 
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::host::Host;
 use crate::world::queue::Nanos;
@@ -17,9 +18,10 @@ pub(crate) fn check(world: &mut World, replica: &ReplicaKey) {
     let lone: Vec<_> = world.truth.runs.get(replica).into_iter().flatten().filter(|run| run.is_lone).collect();
     let judged = lone.iter().filter(|run| !is_excepted(&world.hosts[run.host as usize], run.alloc, world.now));
     if judged.count() > 1 {
+        let about = Subjects::of_replica(replica, lone.iter().map(|run| run.host));
         let hosts: Vec<_> = lone.iter().map(|run| format!("host {} as {:?}", run.host, run.alloc)).collect();
         let (hosts, events) = (hosts.join(" and "), world.truth.last_events(replica));
-        world.violation("p6-at-most-one", format!("{replica} runs on {hosts}; {events}"));
+        world.violation("p6-at-most-one", about, format!("{replica} runs on {hosts}; {events}"));
     }
 }
 

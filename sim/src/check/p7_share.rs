@@ -8,6 +8,7 @@ use dunlin_gossip::model::{ReplicaKey, Resources};
 
 use super::p3_drain;
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::host::Host;
@@ -64,9 +65,19 @@ pub(crate) fn note_start(world: &mut World, replica: &ReplicaKey, run: &Run) -> 
     figures.shares += 1;
     figures.moves_minimum += u64::from(is_due);
     figures.hurried += u64::from(is_hurried);
-    figures.counted("shares", now, format_args!("{replica} taken by host {}", run.host));
+    figures.counted(
+        "shares",
+        now,
+        Subjects::of_replica(replica, [run.host]),
+        format_args!("{replica} taken by host {}", run.host),
+    );
     if is_hurried {
-        figures.counted("hurried", now, format_args!("{replica} taken by host {}", run.host));
+        figures.counted(
+            "hurried",
+            now,
+            Subjects::of_replica(replica, [run.host]),
+            format_args!("{replica} taken by host {}", run.host),
+        );
     }
     world.truth.note(now, replica, if is_due { "is taken for a share" } else { "is taken beyond a share" });
     is_due
@@ -81,7 +92,12 @@ pub(crate) fn note_end(world: &mut World, no: HostNo, replica: &ReplicaKey, ende
     let is_elsewhere = world.truth.runs.get(replica).into_iter().flatten().any(|run| run.ready && run.host != no);
     if wants && !is_elsewhere {
         world.truth.figures.gaps += 1;
-        world.truth.figures.counted("gaps", world.now, format_args!("{replica} stopped on host {no}"));
+        world.truth.figures.counted(
+            "gaps",
+            world.now,
+            Subjects::of_replica(replica, [no]),
+            format_args!("{replica} stopped on host {no}"),
+        );
         world.truth.note(world.now, replica, "stops where it was ready alone");
     }
 }

@@ -8,6 +8,7 @@ use dunlin_gossip::model::ServiceKey;
 use dunlin_gossip::rng::Seed;
 use dunlin_names::{Answer, Data, Fqdn, Wanted, Zone};
 
+use crate::check::subjects::Subjects;
 use crate::world::World;
 use crate::world::net::HostNo;
 
@@ -29,10 +30,13 @@ pub(crate) fn check(world: &mut World, no: HostNo) {
     let differs = world.answers.services(no).find_map(|service| {
         let told = told(world, no, service).filter(|_| is_reachable(world, service))?;
         let answered = answered(zone, service);
-        (answered != told).then(|| format!("host {no} would answer {answered:?} for {service}, told were {told:?}"))
+        (answered != told).then(|| {
+            let detail = format!("host {no} would answer {answered:?} for {service}, told were {told:?}");
+            (Subjects::of_service(service, [no]), detail)
+        })
     });
     match differs {
-        Some(detail) => world.violation("p8-honest-names", detail),
+        Some((about, detail)) => world.violation("p8-honest-names", about, detail),
         None => world.hosts[no as usize].is_zone_new = false,
     }
 }

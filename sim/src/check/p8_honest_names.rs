@@ -17,6 +17,7 @@ use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 use super::{Broken, p8_answers};
 use crate::check::answers::{self, Place};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::check::truth::Run;
 use crate::world::World;
 use crate::world::host::Host;
@@ -82,7 +83,8 @@ pub(super) fn are_whole(world: &World) -> Result<(), Broken> {
     let expected = answers::digest(ready);
     let differs = |host: &&Host| host.node.is_some() && world.answers.digest(host.no) != expected;
     let Some(host) = world.judged().find(differs) else { return Ok(()) };
-    Err(Broken { invariant: "p8-honest-names", detail: difference(world, host) })
+    let (about, detail) = difference(world, host);
+    Err(Broken { invariant: "p8-honest-names", about, detail })
 }
 
 /// True if everybody should answer with it.
@@ -98,16 +100,15 @@ fn is_due(world: &World, replica: &ReplicaKey, run: &Run) -> bool {
     if is_probed { run.ready } else { node_view::known(node, host.id).is_some_and(holds_ready) }
 }
 
-fn difference(world: &World, host: &Host) -> String {
+fn difference(world: &World, host: &Host) -> (Subjects, String) {
     for (replica, runs) in &world.truth.runs {
         for run in runs.iter().filter(|run| is_due(world, replica, run)) {
             let place = (replica.slot, world.hosts[run.host as usize].id);
             if !world.answers.has(host.no, &replica.service, &place) {
                 let events = world.truth.last_events(replica);
-                return format!(
-                    "host {} does not answer with {replica}, ready on host {}; {events}",
-                    host.no, run.host
-                );
+                let detail =
+                    format!("host {} does not answer with {replica}, ready on host {}; {events}", host.no, run.host);
+                return (Subjects::of_replica(replica, [host.no, run.host]), detail);
             }
         }
     }
@@ -118,11 +119,18 @@ fn difference(world: &World, host: &Host) -> String {
             let holds = |run: &Run| is_due(world, &replica, run) && world.hosts[run.host as usize].id == *node;
             if !runs.into_iter().any(holds) {
                 let (on, events) = (named(world, *node), world.truth.last_events(&replica));
-                return format!("host {} answers with {replica} on {on}, where it is not ready; {events}", host.no);
+                let detail =
+                    format!("host {} answers with {replica} on {on}, where it is not ready; {events}", host.no);
+                return (subjects(world, &replica, host.no, *node), detail);
             }
         }
     }
-    format!("host {} answers with other instances than those that are ready", host.no)
+    (Subjects::of_hosts([host.no]), format!("host {} answers with other instances than those that are ready", host.no))
+}
+
+/// The subjects of a wrong answer: the replica, the host that answers, and the host in the answer.
+fn subjects(world: &World, replica: &ReplicaKey, by: HostNo, on: NodeId) -> Subjects {
+    Subjects::of_replica(replica, [by].into_iter().chain(world.by_id.get(&on).copied()))
 }
 
 /// The host of a node; the node itself if its host was set up anew since.
@@ -151,8 +159,9 @@ fn judge(world: &mut World, no: HostNo, service: &ServiceKey, places: &[Place]) 
     });
     if let Some((slot, on, why)) = lie {
         let replica = ReplicaKey { service: service.clone(), slot };
+        let about = subjects(world, &replica, no, on);
         let (on, events) = (named(world, on), world.truth.last_events(&replica));
-        world.violation("p8-honest-names", format!("host {no} answers with {replica} on {on}, {why}; {events}"));
+        world.violation("p8-honest-names", about, format!("host {no} answers with {replica} on {on}, {why}; {events}"));
     }
 }
 

@@ -18,6 +18,7 @@ use dunlin_gossip::model::ServiceKey;
 use dunlin_network::subnet_of;
 
 use super::Broken;
+use super::subjects::Subjects;
 use crate::scenario::ServiceNetwork;
 use crate::world::World;
 use crate::world::host::Host;
@@ -69,8 +70,8 @@ pub(super) fn check(world: &mut World) {
     let Some(network) = &world.scenario.service_network else { return };
     let turn = world.checks.turn;
     let mut hosts = world.hosts.iter().filter(|host| world.hosts.len() <= SMALL || host.no as usize == turn);
-    if let Some(detail) = hosts.find_map(|host| misdelivery(world, network, host)) {
-        world.violation(INVARIANT, detail);
+    if let Some((no, detail)) = hosts.find_map(|host| Some((host.no, misdelivery(world, network, host)?))) {
+        world.violation(INVARIANT, Subjects::of_hosts([no]), detail);
     }
 }
 
@@ -116,8 +117,10 @@ pub(super) fn is_whole(world: &World) -> Result<(), Broken> {
     {
         ready.entry(&process.replica.service).or_default().insert(address);
     }
-    let fault = shared_address(hosts()).or_else(|| hosts().find_map(|host| gap(world, network, host, &ready)));
-    fault.map_or(Ok(()), |detail| Err(Broken { invariant: INVARIANT, detail }))
+    let gap_of = |host: &Host| Some((Subjects::of_hosts([host.no]), gap(world, network, host, &ready)?));
+    let shared = shared_address(hosts()).map(|detail| (Subjects::default(), detail));
+    let fault = shared.or_else(|| hosts().find_map(gap_of));
+    fault.map_or(Ok(()), |(about, detail)| Err(Broken { invariant: INVARIANT, about, detail }))
 }
 
 /// Something that a container of this host should have or reach, and does not.

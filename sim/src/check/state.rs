@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_gossip::model::{Service, ServiceKey};
+use dunlin_gossip::model::{ReplicaKey, Service, ServiceKey};
 use serde::Serialize;
 
 use crate::scenario::{Scenario, Start};
@@ -12,14 +12,24 @@ use crate::world::net::HostNo;
 use crate::world::queue::{Nanos, SECOND};
 
 /// A promise that was not kept.
-#[derive(Clone, PartialEq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct Violation {
     /// Which.
     pub invariant: String,
     /// When, in virtual seconds.
     pub at_s: f64,
-    /// What, where, the last events, and how to see it again.
+    /// The whole text: seed, time, `what` and `again`.
     pub detail: String,
+    /// What happened and where, with the last events.
+    pub what: String,
+    /// The command that repeats the run.
+    pub again: Option<String>,
+    /// The part of the invariant that broke, such as the name of a limit.
+    #[serde(skip)]
+    pub topic: Option<String>,
+    /// The replica that it is about.
+    #[serde(skip)]
+    pub replica: Option<ReplicaKey>,
 }
 
 /// The state of all checks.

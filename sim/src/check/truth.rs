@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use dunlin_gossip::model::{AllocId, Mode, ReplicaKey, Resources, ServiceKey, Slot};
 
+use crate::check::subjects::Subjects;
 use crate::trace::measure::{Samples, seconds};
 use crate::trace::stays::Stays;
 use crate::world::host_set::HostSet;
@@ -65,56 +66,65 @@ pub(crate) struct Case {
     pub(crate) time: Nanos,
     /// To whom it happened, in words.
     pub(crate) what: String,
+    pub(crate) about: Subjects,
 }
 
 impl Figures {
     /// A replica was ready nowhere.
     fn failed_over(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey) {
         self.failover.add(at, at - since);
-        self.took("failover", at, since, format_args!("{replica} from {} s", seconds(since)));
+        self.took("failover", at, since, || {
+            (Subjects::of_replica(replica, []), format!("{replica} from {} s", seconds(since)))
+        });
     }
 
     /// No replica of a service was ready, until this one was.
     fn was_dark(&mut self, at: Nanos, since: Nanos, service: &ServiceKey, until: Option<&ReplicaKey>) {
         self.dark.add(at, at - since);
-        let until = until.map_or_else(String::new, |replica| format!(", until {replica} was ready"));
-        self.took("dark", at, since, format_args!("{service} from {} s{until}", seconds(since)));
+        self.took("dark", at, since, || {
+            let end = until.map_or_else(String::new, |replica| format!(", until {replica} was ready"));
+            let about = Subjects { replica: until.cloned(), ..Subjects::of_service(service, []) };
+            (about, format!("{service} from {} s{end}", seconds(since)))
+        });
     }
 
     /// A replica ran twice.
     fn was_double(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey) {
         self.duplicate.add(at, at - since);
-        self.took("duplicate", at, since, format_args!("{replica} from {} s", seconds(since)));
+        self.took("duplicate", at, since, || {
+            (Subjects::of_replica(replica, []), format!("{replica} from {} s", seconds(since)))
+        });
     }
 
     /// All replicas of a deploy are ready, or it is over and one is not: which was the last, in words.
-    fn was_deployed(&mut self, at: Nanos, since: Nanos, last: impl Display) {
+    fn was_deployed(&mut self, at: Nanos, since: Nanos, replica: &ReplicaKey, last: impl Display) {
         self.deploy.add(at, at - since);
-        self.took("deploy", at, since, format_args!("from {} s{last}", seconds(since)));
+        self.took("deploy", at, since, || {
+            (Subjects::of_replica(replica, []), format!("from {} s{last}", seconds(since)))
+        });
     }
 
     /// A node answered with an instance that was gone.
     fn was_stale(&mut self, at: Nanos, since: Nanos, by: HostNo, service: &ServiceKey, (slot, on): Instance) {
         self.dns_stale.add(at, at - since);
-        let since_s = seconds(since);
-        self.took(
-            "dns-stale",
-            at,
-            since,
-            format_args!("host {by} answered with {service}.{slot} on host {on} from {since_s} s"),
-        );
+        self.took("dns-stale", at, since, || {
+            let replica = ReplicaKey { service: service.clone(), slot };
+            let what = format!("host {by} answered with {replica} on host {on} from {} s", seconds(since));
+            (Subjects::of_replica(&replica, [by, on]), what)
+        });
     }
 
-    fn took(&mut self, limit: &'static str, at: Nanos, since: Nanos, what: impl Display) {
+    fn took(&mut self, limit: &'static str, at: Nanos, since: Nanos, describe: impl FnOnce() -> (Subjects, String)) {
         let time = at - since;
         if self.cases.get(limit).is_none_or(|longest| time > longest.time) {
-            self.cases.insert(limit, Case { at, time, what: what.to_string() });
+            let (about, what) = describe();
+            self.cases.insert(limit, Case { at, time, what, about });
         }
     }
 
     /// Something was counted that a scenario may limit.
-    pub(crate) fn counted(&mut self, limit: &'static str, at: Nanos, what: impl Display) {
-        self.cases.insert(limit, Case { at, time: 0, what: format!("{what} at {} s", seconds(at)) });
+    pub(crate) fn counted(&mut self, limit: &'static str, at: Nanos, about: Subjects, what: impl Display) {
+        self.cases.insert(limit, Case { at, time: 0, what: format!("{what} at {} s", seconds(at)), about });
     }
 }
 
@@ -210,7 +220,7 @@ impl Truth {
             // What died had to move, but once: it may run again and not be ready yet.
             if !is_due && (!self.lost.contains_key(replica) || self.runs.contains_key(replica)) {
                 let moved = format_args!("{replica} moved from host {before} to host {}", run.host);
-                self.figures.counted("surplus-moves", at, moved);
+                self.figures.counted("surplus-moves", at, Subjects::of_replica(replica, [before, run.host]), moved);
             }
         }
         let runs = self.runs.entry(replica.clone()).or_default();
@@ -285,7 +295,7 @@ impl Truth {
         }
         for deploy in self.deploying.iter_mut().filter(|d| d.version == version) {
             if deploy.missing.remove(replica) && deploy.missing.is_empty() {
-                self.figures.was_deployed(at, deploy.since, format_args!(" until {replica} was ready"));
+                self.figures.was_deployed(at, deploy.since, replica, format_args!(" until {replica} was ready"));
             }
         }
         self.deploying.retain(|d| !d.missing.is_empty());
@@ -442,7 +452,7 @@ impl Truth {
         for deploy in std::mem::take(&mut self.deploying) {
             let is_wanted = |replica: &&ReplicaKey| wanted.services.get(&replica.service) == Some(&deploy.version);
             if let Some(replica) = deploy.missing.iter().find(is_wanted) {
-                self.figures.was_deployed(at, deploy.since, format_args!(", and {replica} never was ready"));
+                self.figures.was_deployed(at, deploy.since, replica, format_args!(", and {replica} never was ready"));
             }
         }
         for ((replica, _), since) in std::mem::take(&mut self.double) {

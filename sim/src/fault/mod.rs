@@ -150,7 +150,7 @@ impl World {
 
     /// What the timeline asked for and did not happen: a fault that does not bite proves nothing, nor does a line that meets nobody
     /// where another one of its kind does.
-    pub(crate) fn toothless(&self) -> Vec<String> {
+    pub(crate) fn toothless(&self) -> Vec<(&'static str, String)> {
         if self.scenario.may_miss {
             return Vec::new();
         }
@@ -191,17 +191,18 @@ impl World {
         let bites = self.bites();
         let missed = words.into_iter().filter(|word| !bites.contains_key(word));
         let without_effect =
-            missed.map(|word| format!("`{word}` has had no effect; the scenario proves nothing of it"));
-        let of_line = |(at, word): &(Nanos, &str)| {
-            format!(
-                "`{word}` at {} s has met nobody; let it be about hosts that are there then, or leave it out",
-                seconds(*at)
-            )
-        };
-        let idle = self.is_never_deployed().then(|| {
-            "services were never deployed; add a line `deploy:` to the timeline, or `start: running`".to_owned()
+            missed.map(|word| (word, format!("`{word}` has had no effect; the scenario proves nothing of it")));
+        let missed_lines = self.faults.missed.iter().map(|(at, word)| {
+            let remedy = "let it be about hosts that are there then, or leave it out";
+            (*word, format!("`{word}` at {} s has met nobody; {remedy}", seconds(*at)))
         });
-        idle.into_iter().chain(without_effect).chain(self.faults.missed.iter().map(of_line)).collect()
+        let idle = self.is_never_deployed().then(|| {
+            (
+                "services",
+                "services were never deployed; add a line `deploy:` to the timeline, or `start: running`".to_owned(),
+            )
+        });
+        idle.into_iter().chain(without_effect).chain(missed_lines).collect()
     }
 
     /// True if something should run, and nobody ever says so.
@@ -318,7 +319,7 @@ mod tests {
         let told = |text: &str| {
             let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
             world.run();
-            Ok::<_, String>(world.toothless())
+            Ok::<_, String>(world.toothless().into_iter().map(|(_, text)| text).collect::<Vec<_>>())
         };
         assert!(matches!(told(text)?.as_slice(), [one] if one.contains("`restart` at 3 s")), "{:?}", told(text));
         assert!(told(&format!("{text}faults-may-miss: true\n"))?.is_empty());
@@ -341,6 +342,7 @@ mod tests {
                  settle: 1s\nend: 5s\n"
             );
             let told = World::new(Arc::new(parse("x", &text)?), Seed(1)).toothless();
+            let told: Vec<String> = told.into_iter().map(|(_, text)| text).collect();
             assert_eq!(told.iter().any(|text| text.contains("never deployed")), is_told, "{text}{told:?}");
         }
         Ok(())

@@ -18,6 +18,7 @@ use dunlin_gossip::wire::RecordId;
 
 pub(crate) use self::file::{file, policies, service, service_key, stack};
 use crate::check::node_view::{rollout_order, taints};
+use crate::check::subjects::Subjects;
 use crate::check::{p2_unknown_kinds, p2_versions};
 use crate::operators::promise::{About, Promise};
 use crate::scenario::{Count, Files, Order, RolloutWord, ServiceLine, Swallowed, WaveLine};
@@ -373,7 +374,11 @@ impl World {
     /// A node answers.
     pub(crate) fn replied(&mut self, from: HostNo, id: RequestId, reply: Reply) {
         let Some(pending) = self.operator.pending.remove(&id.0) else {
-            self.violation("reply", format!("host {from} answers request {} twice: {reply:?}", id.0));
+            self.violation(
+                "reply",
+                Subjects::of_hosts([from]),
+                format!("host {from} answers request {} twice: {reply:?}", id.0),
+            );
             return;
         };
         match (pending, reply) {
@@ -381,13 +386,13 @@ impl World {
                 self.faults.bite(word);
                 if about.drops {
                     let detail = format!("host {from} edits a service of which it does not know all fields");
-                    self.violation("p2-unknown-kinds", detail);
+                    self.violation("p2-unknown-kinds", Subjects::of_hosts([from]), detail);
                 }
                 let kept = written.durable_on.len() as u64;
                 if kept < u64::from(written.wanted) && self.now < asked + SURELY_WAITS {
                     let wanted = written.wanted;
                     let detail = format!("host {from} acknowledges at once a write that {kept} of {wanted} nodes keep");
-                    self.violation("p2-durability", detail);
+                    self.violation("p2-durability", Subjects::of_hosts([from]), detail);
                 }
                 self.acknowledged(from, written.hlc, about, &written.durable_on);
             }
@@ -408,7 +413,7 @@ impl World {
             }
             (Pending::Write { .. }, Reply::Problem(problem)) => self.operator.refused.push(problem),
             (Pending::Admit { newcomer, .. }, Reply::Problem(_)) => self.turned_away(from, newcomer),
-            (_, reply) => self.violation("reply", format!("host {from} answers {reply:?}")),
+            (_, reply) => self.violation("reply", Subjects::of_hosts([from]), format!("host {from} answers {reply:?}")),
         }
     }
 }

@@ -9,6 +9,7 @@ use dunlin_gossip::wire::{Record, RecordId, WireVersion, codec};
 
 use crate::check::node_view;
 use crate::check::p2_unknown_kinds;
+use crate::check::subjects::Subjects;
 use crate::operators::stack;
 use crate::world::World;
 use crate::world::host::Host;
@@ -115,12 +116,12 @@ impl World {
         let (by, hlc) = (promise.by, promise.hlc);
         if durable_on.first() != Some(&self.hosts[by as usize].id) {
             let detail = format!("host {by} acknowledges a write that is not durable at home: {durable_on:?}");
-            self.violation("p2-durability", detail);
+            self.violation("p2-durability", Subjects::of_hosts([by]), detail);
         }
         let distinct: BTreeSet<&NodeId> = durable_on.iter().collect();
         if distinct.len() != durable_on.len() {
             let detail = format!("host {by} names a node twice that a write is durable on: {durable_on:?}");
-            self.violation("p2-durability", detail);
+            self.violation("p2-durability", Subjects::of_hosts([by]), detail);
         }
         for id in durable_on {
             let Some(no) = self.by_id.get(id).copied() else { continue };
@@ -130,7 +131,7 @@ impl World {
             } else if host.disk_replaced + ANSWER_ON_ITS_WAY < self.now || host.disk_replaced == 0 {
                 let detail =
                     format!("host {by} acknowledges {hlc} as durable on host {no}, whose disk does not hold it");
-                self.violation("p2-durability", detail);
+                self.violation("p2-durability", Subjects::of_hosts([by, no]), detail);
             }
         }
         self.operator.promises.push(promise);

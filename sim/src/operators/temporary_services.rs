@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::operators::{ASKED_AGAIN, service_key};
 use crate::scenario::Count;
 use crate::world::World;
@@ -48,7 +49,11 @@ impl World {
             }
             Some((no, replicas)) => {
                 let said = format!("{key} has {replicas} replicas by the word of host {no}");
-                self.violation("fault", format!("{said}, though {wanted} were asked for {TRIES} times"));
+                self.violation(
+                    "fault",
+                    Subjects::of_service(&key, [no]).with_topic(key.to_string()),
+                    format!("{said}, though {wanted} were asked for {TRIES} times"),
+                );
             }
             // Nobody answers, or the deploy is still on its way.
             None => self.queue.push(self.now + SECOND, Event::Visit { line, tries }),

@@ -1,6 +1,8 @@
 //! Where replicas ran: a row each, a bar for each process, its node in it. A replica that came to run elsewhere than where it
 //! ran first changes its colour; two processes at a time share a row.
 
+use dunlin_gossip::model::ReplicaKey;
+
 use super::marks::shortened;
 use super::markup::{Markup, px};
 use super::paper::{Axis, LEFT, RIGHT, TOP, width};
@@ -23,13 +25,13 @@ const NAME: usize = 14;
 /// A replica and its processes.
 pub(super) type Row<'a> = (String, &'a [Stay]);
 
-/// The replicas that are shown: those that `details` are about, then those with the most processes, then the first; in order of
+/// The replicas that are shown: those that violations are about, then those with the most processes, then the first; in order of
 /// their names.
-pub(super) fn rows<'a>(recording: &'a Recording, details: &[&str]) -> Vec<Row<'a>> {
+pub(super) fn rows<'a>(recording: &'a Recording, suspects: &[&ReplicaKey]) -> Vec<Row<'a>> {
     let mut rows: Vec<(bool, usize, usize, Row<'a>)> = Vec::new();
     for (order, (replica, stays)) in recording.stays.of.iter().enumerate() {
         let name = replica.to_string();
-        let is_told = details.iter().any(|detail| detail.contains(&name));
+        let is_told = suspects.contains(&replica);
         rows.push((!is_told, usize::MAX - stays.len(), order, (name, stays)));
     }
     rows.sort_by_key(|(untold, few, order, _)| (*untold, *few, *order));

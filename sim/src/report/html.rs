@@ -101,10 +101,7 @@ fn verdict(page: &mut Markup, material: &Material<'_>) {
 fn broken_promise(page: &mut Markup, material: &Material<'_>, seed: u64, (number, violation): (usize, &Violation)) {
     page.open("article", &[]);
     page.leaf("h3", &[], format!("{} at {:.3} s, seed {seed}", violation.invariant, violation.at_s));
-    // Seed, time and command stand around it.
-    let what = violation.detail.split_once("s: ").map_or(violation.detail.as_str(), |(_, what)| what);
-    let what = what.rsplit_once(" [again: ").map_or(what, |(what, _)| what);
-    page.leaf("p", &[], shortened(what, MAX_DETAIL));
+    page.leaf("p", &[], shortened(&violation.what, MAX_DETAIL));
     page.leaf("pre", &[], material.command(seed));
     let pasts = material.recording.chronicle.pasts.iter();
     let past = pasts.filter(|past| seed == material.shown.seed && past.violation == number);

@@ -57,7 +57,7 @@ impl Report {
         (shown, recording): Shown<'_>,
         slowest: Option<Shown<'_>>,
     ) -> Result<Self, String> {
-        let details: Vec<&str> = shown.violations.iter().map(|violation| violation.detail.as_str()).collect();
+        let suspects: Vec<_> = shown.violations.iter().filter_map(|violation| violation.replica.as_ref()).collect();
         let material = Material {
             options,
             outcomes,
@@ -65,7 +65,7 @@ impl Report {
             recording,
             slowest,
             marks: marks::marks(&recording.script, &recording.network, &recording.names),
-            rows: band::rows(recording, &details),
+            rows: band::rows(recording, &suspects),
             distributions: distributions(outcomes),
         };
         let json = document::text(&material).map_err(|e| format!("the report cannot be written as JSON: {e}"))?;
@@ -162,7 +162,13 @@ mod tests {
         let mut outcome = Outcome::of(World::new(Arc::new(small), Seed(seed)), 1.0);
         outcome.nodes = HOSTS;
         let detail = "host 1 says <this> & that; ".repeat(100);
-        let violation = Violation { invariant: "p3-progress".to_owned(), at_s: 3.0, detail };
+        let violation = Violation {
+            invariant: "p3-progress".to_owned(),
+            at_s: 3.0,
+            what: detail.clone(),
+            detail,
+            ..Violation::default()
+        };
         outcome.violations = vec![violation; 20];
         let samples = (0..20_000_u32).map(|n| Sample { at_s: 1.0, value_s: f64::from(n * n % 9_973) / 1e3 });
         outcome.samples.detect = samples.collect();

@@ -126,7 +126,7 @@ const fn is_needed(action: &Action, has_calm: bool) -> bool {
 #[derive(PartialEq, Eq, Debug)]
 struct Sought {
     invariant: String,
-    /// All limits are one promise, and so is all that a scenario itself has to keep: which of it, by the first word.
+    /// All limits are one promise, and so is all that a scenario itself has to keep: which of it, by its topic.
     which: Option<String>,
     /// Of a limit, to whose replica it happened, as far as that is told.
     service: Option<ServiceKey>,
@@ -135,18 +135,17 @@ struct Sought {
 impl Sought {
     /// What a world has broken, by its place among the broken promises.
     fn of(world: &World, index: usize) -> Option<Self> {
-        let Violation { invariant, detail, .. } = world.checks.violations.get(index)?;
+        let Violation { invariant, topic, .. } = world.checks.violations.get(index)?;
         let is_limit = invariant == "limits";
-        let which = detail.split_once("s: ").and_then(|(_, text)| text.split_whitespace().next());
-        let which = which.filter(|_| is_limit || invariant == "fault").map(str::to_owned);
+
         let concern = world.checks.concerns.iter().find(|concern| concern.violation == index).filter(|_| is_limit);
         let service = concern.and_then(|concern| concern.replicas.first()).map(|replica| replica.service.clone());
-        Some(Self { invariant: invariant.clone(), which, service })
+        Some(Self { invariant: invariant.clone(), which: topic.clone(), service })
     }
 
     /// So many hosts must be left, or it breaks for another reason.
     fn least_hosts(&self) -> u32 {
-        let is_outage = matches!(self.which.as_deref(), Some("failover:" | "dark:"));
+        let is_outage = matches!(self.which.as_deref(), Some("failover" | "dark"));
         if is_outage { TAKE_OVER } else { 1 }
     }
 }

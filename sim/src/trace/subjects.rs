@@ -1,21 +1,30 @@
-//! What a broken promise is about: the replicas and hosts that its text names, and when it was. It is read from the text, so that what
-//! people are told and [what is looked for](crate::trace::causes) cannot differ.
+//! Turns the subjects that a checker named into the hosts, replicas and time span in which to look for causes.
 
-use dunlin_gossip::model::{ReplicaKey, ServiceKey, ServiceName, Slot};
-
-use crate::operators::stack;
+use crate::check::subjects::Subjects;
 use crate::trace::concern::{Concern, When};
 use crate::world::World;
-use crate::world::net::HostNo;
 
-/// More of either are not looked for: who is named first counts most.
+/// The search follows only the first few hosts and replicas.
 const MAX_HOSTS: usize = 3;
 const MAX_REPLICAS: usize = 2;
 
 impl Concern {
-    /// None where a promise is about nobody, as that faults have an effect.
-    pub(crate) fn of(world: &World, violation: usize, text: &str, when: When) -> Option<Self> {
-        let (hosts, replicas) = (named_hosts(text), named_replicas(world, text));
+    /// None if the violation has no host and no replica, as when a fault had no effect.
+    pub(crate) fn of(world: &World, violation: usize, about: &Subjects, when: When) -> Option<Self> {
+        let mut hosts = Vec::new();
+        for host in &about.hosts {
+            if hosts.len() < MAX_HOSTS && !hosts.contains(host) {
+                hosts.push(*host);
+            }
+        }
+        let mut replicas = Vec::from_iter(about.replica.clone());
+        if let Some(service) = about.service.as_ref().filter(|_| replicas.is_empty()) {
+            for replica in world.truth.known(service) {
+                if replicas.len() < MAX_REPLICAS && !replicas.contains(replica) {
+                    replicas.push(replica.clone());
+                }
+            }
+        }
         if hosts.is_empty() && replicas.is_empty() {
             return None;
         }
@@ -24,76 +33,11 @@ impl Concern {
     }
 }
 
-/// The hosts that a text names, in its order.
-fn named_hosts(text: &str) -> Vec<HostNo> {
-    let mut hosts = Vec::new();
-    for rest in text.split("host ").skip(1) {
-        let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
-        if let Ok(host) = digits.parse()
-            && !hosts.contains(&host)
-        {
-            hosts.push(host);
-        }
-    }
-    hosts.truncate(MAX_HOSTS);
-    hosts
-}
-
-/// The replicas that a text names; if it names whole services and no replica, those of theirs that are worst off.
-fn named_replicas(world: &World, text: &str) -> Vec<ReplicaKey> {
-    let (mut replicas, mut services) = (Vec::new(), Vec::new());
-    let stack = format!("{}/", stack());
-    for rest in text.split(stack.as_str()).skip(1) {
-        let is_other = |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c);
-        let name = rest.split(is_other).next().unwrap_or_default().trim_end_matches('.');
-        match named(world, name) {
-            Some((service, Some(slot))) => replicas.push(ReplicaKey { service, slot }),
-            Some((service, None)) => services.push(service),
-            None => {}
-        }
-    }
-    if replicas.is_empty() {
-        replicas = services.iter().flat_map(|service| world.truth.known(service)).cloned().collect();
-    }
-    let mut first: Vec<ReplicaKey> = Vec::new();
-    for replica in replicas {
-        if first.len() < MAX_REPLICAS && !first.contains(&replica) {
-            first.push(replica);
-        }
-    }
-    first
-}
-
-/// `web` or `web.3`.
-fn named(world: &World, name: &str) -> Option<(ServiceKey, Option<Slot>)> {
-    let services = world.scenario.services.iter().map(|line| line.name.as_str());
-    let fits = services.filter_map(|service| {
-        let rest = name.strip_prefix(service)?;
-        (rest.is_empty() || rest.starts_with('.')).then_some((service, rest))
-    });
-    // Names may have dots themselves.
-    let (service, rest) = fits.max_by_key(|(service, _)| service.len())?;
-    let key = ServiceKey { stack: stack(), service: ServiceName::new(service).ok()? };
-    match rest.strip_prefix('.') {
-        Some(rest) => Some((key, Some(slot(world, rest)?))),
-        None => Some((key, None)),
-    }
-}
-
-/// A slot as it is written: a number, a run and its number, or a node.
-fn slot(world: &World, text: &str) -> Option<Slot> {
-    if let Some((due, number)) = text.split_once('-') {
-        return Some(Slot::Run(due.parse().ok()?, number.parse().ok()?));
-    }
-    // Nodes are told by eight digits, which may look like a number.
-    let node = world.hosts.iter().map(|host| Slot::Node(host.id)).find(|slot| slot.to_string() == text);
-    node.or_else(|| text.parse().ok().map(Slot::Number))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use dunlin_gossip::model::{ReplicaKey, Slot};
     use dunlin_gossip::rng::Seed;
 
     use super::*;
@@ -104,32 +48,18 @@ mod tests {
     use crate::world::queue::SECOND;
 
     #[test]
-    fn a_promise_is_about_what_its_text_names() -> Result<(), String> {
+    fn concern_has_the_first_hosts_and_the_replicas_of_a_service() -> Result<(), String> {
         let text = "name: x\nabout: y\nhosts: 3\nstart: running\n\
                     services: [{name: web, replicas: 2}, {name: web.api, replicas: 1}]\ntimeline: []\nsettle: 1s\nend: 20s\n";
         let mut world = World::new(Arc::new(parse("x", text)?), Seed(1));
         world.advance(2 * SECOND);
         let when = When { since: None, at: 2 * SECOND };
-        let told = |text: &str| {
-            let concern = Concern::of(&world, 0, text, when);
-            concern.map(|of| (of.hosts, of.replicas.iter().map(ToString::to_string).collect::<Vec<_>>()))
-        };
-        let on_a_node = format!("sim/web.{}", Slot::Node(world.hosts[1].id));
-        for (text, hosts, replicas) in [
-            (
-                "host 2 answers with sim/web.2 on host 0, whose node it suspects, beside others; 1.000s host 2 starts a1",
-                vec![2, 0],
-                vec!["sim/web.2"],
-            ),
-            ("sim/web.api.1 and sim/web.1.", vec![], vec!["sim/web.api.1", "sim/web.1"]),
-            ("dark: 3 s; sim/web from 10 s, until sim/web.2 was ready", vec![], vec!["sim/web.2"]),
-            ("dark: 3 s; sim/web.api from 10 s", vec![], vec!["sim/web.api.1"]),
-            ("sim/web.1700000000-3 is lost", vec![], vec!["sim/web.1700000000-3"]),
-            (on_a_node.as_str(), vec![], vec![on_a_node.as_str()]),
-        ] {
-            assert_eq!(told(text), Some((hosts, replicas.into_iter().map(str::to_owned).collect())), "{text}");
-        }
-        assert_eq!(told("`crash-hosts` has had no effect"), None);
+        let concern = |about: Subjects| Concern::of(&world, 0, &about, when).map(|of| (of.hosts, of.replicas));
+        let api = service_key("web.api").ok_or("a name")?;
+        let replica = ReplicaKey { service: api.clone(), slot: Slot::Number(1) };
+        assert_eq!(concern(Subjects::of_hosts([2, 2, 0, 1, 7])), Some((vec![2, 0, 1], vec![])));
+        assert_eq!(concern(Subjects::of_service(&api, [])), Some((vec![], vec![replica])));
+        assert_eq!(concern(Subjects::default().with_topic("crash-hosts")), None);
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use dunlin_names::NameChange;
 
 use crate::check::answers::{Place, Told};
 use crate::check::node_view;
+use crate::check::subjects::Subjects;
 use crate::check::{p2_disk_first, p2_unknown_kinds, p8_honest_names};
 use crate::trace::chronicle::{Kind, Message};
 use crate::world::event::{Event, Seal};
@@ -98,7 +99,7 @@ impl World {
                 let for_its_disk = std::mem::take(&mut host.disk.failed);
                 let (power, is_removed) = (host.power, host.is_removed);
                 if !for_its_disk && !is_removed {
-                    self.violation("fatal", format!("host {no} stops itself: {text}"));
+                    self.violation("fatal", Subjects::of_hosts([no]), format!("host {no} stops itself: {text}"));
                 }
                 self.agent_ends(no);
                 // A start would only end in the same way: that is left to the scenario.
@@ -411,7 +412,7 @@ impl World {
             NameChange::Places { service, places, instances } => {
                 if !self.answers.knows(no, &service) {
                     let detail = format!("host {no} tells of places of {service}, unknown to names");
-                    return self.violation("p8-honest-names", detail);
+                    return self.violation("p8-honest-names", Subjects::of_service(&service, [no]), detail);
                 }
                 let changes_others = self.answers.change(no, &service, &places, &Told::of(&instances));
                 self.answers_changed(no, &service, (!changes_others).then_some(&places[..]), &places);
@@ -474,9 +475,9 @@ impl World {
             && self.checks.is_calm(self.now)
             && self.checks.is_heard(about, self.now)
         {
-            let now = self.now;
+            let (now, both) = (self.now, Subjects::of_hosts([no, about]));
             self.truth.figures.false_positives += 1;
-            self.truth.figures.counted("false-positives", now, format_args!("host {no} held host {about} down"));
+            self.truth.figures.counted("false-positives", now, both, format!("host {no} held host {about} down"));
             self.chronicle.iter_mut().for_each(|chronicle| chronicle.accused(now, no, about));
         }
         if let Some(after) = self.faults.detected(no, about, self.now) {

@@ -33,6 +33,7 @@ use crate::check::answers::Answers;
 use crate::check::draining_answers::state::Partings;
 use crate::check::node_view;
 use crate::check::state::Checks;
+use crate::check::subjects::Subjects;
 use crate::check::truth::{Run, Truth};
 use crate::check::{p3_drain, p4_overcommit, p5_abandoned, p5_jobs, p6_at_most_one, p7_share, p8_answers};
 use crate::fault::state::Faults;
@@ -301,8 +302,7 @@ impl World {
     /// A poison that a test has planted ends the node and not the agent: another node is made from the disk, which leaves that
     /// record's meaning out. Any other panic is a fault of the core, and ends the run.
     fn panicked(&mut self, no: HostNo, why: Box<dyn std::any::Any + Send>) {
-        let is_poison = why.downcast_ref::<String>().is_some_and(|text| text.contains("poison"))
-            || why.downcast_ref::<&str>().is_some_and(|text| text.contains("poison"));
+        let is_poison = why.downcast_ref::<String>().is_some_and(|text| text == dunlin_core::PLANTED_PANIC);
         let host = &mut self.hosts[no as usize];
         let Some(record) = host.at_hand.last().filter(|_| is_poison) else { resume_unwind(why) };
         let (is_new, power) = (host.skip.insert(record), host.power);
@@ -310,7 +310,11 @@ impl World {
         self.faults.bite("poison");
         self.agent_ends(no);
         if !is_new {
-            return self.violation("panic", format!("host {no} panics over a record that it had left out"));
+            return self.violation(
+                "panic",
+                Subjects::of_hosts([no]),
+                format!("host {no} panics over a record that it had left out"),
+            );
         }
         self.queue.push(self.now + 50 * MS, Event::AgentStarts { host: no, power });
     }

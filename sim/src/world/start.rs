@@ -29,8 +29,8 @@ use dunlin_gossip::wire::{Context, Kind, Record, RecordId, Stamp, codec};
 use dunlin_names::NameChange;
 
 use crate::check::answers::{Answers, Told};
-use crate::check::p4_overcommit;
 use crate::check::truth::Run;
+use crate::check::{p4_overcommit, subjects::Subjects};
 use crate::operators::promise::{About, Promise};
 use crate::operators::{file, policies, stack};
 use crate::scenario::Start;
@@ -278,8 +278,8 @@ impl Prelude<'_> {
             let mut agent = Agent::boot(&base, no, self.world);
             agent.live(&mut self.world.hosts[no as usize]);
             if !agent.is_content() {
-                self.world
-                    .violation("start", format!("host {no} did not get what it claims to run before the beginning"));
+                let detail = format!("host {no} did not get what it claims to run before the beginning");
+                self.world.violation("start", Subjects::of_hosts([no]), detail);
             }
             let Agent { written, later, .. } = agent;
             written.into_iter().for_each(|record| self.held.restore(record));

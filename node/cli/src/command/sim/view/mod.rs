@@ -201,10 +201,10 @@ mod tests {
     fn a_broken_promise_is_told_whole_and_what_led_to_it_message_by_message() {
         let why =
             "not settled in time: sim/web.3 does not run at version 1 though host oslo has room, which says: nothing;";
-        let detail = format!("seed 7, 12.500s: {why} {} [again: dunlin sim run a.yaml --seed 7]", "q".repeat(100));
+        let (what, again) = (format!("{why} {}", "q".repeat(100)), "dunlin sim run a.yaml --seed 7");
         let text = view(
             &json!({
-                "runs": [{"seed": 7, "violations": [{"invariant": "p3-progress", "at_s": 12.5, "detail": detail}]}],
+                "runs": [{"seed": 7, "violations": [{"invariant": "p3-progress", "at_s": 12.5, "what": what, "again": again}]}],
                 "shown_seed": 7,
                 "hosts": ["oslo", "bergen", "turku"],
                 "states": {"hosts": [2, 0], "letters": ["..xxx..  ", "........."]},

@@ -130,11 +130,10 @@ fn violations(page: &mut Page, runs: &[Value]) {
         let line =
             page.ink(Ink::Red, &format!("  {} at {at:.2} s, seed {seed}", cut(text(violation, "invariant"), 30)));
         page.line(&line);
-        // Seed and time stand before it already.
-        let detail = text(violation, "detail");
-        let what = detail.strip_prefix(&format!("seed {seed}, {at:.3}s: ")).unwrap_or(detail);
-        let (what, again) = what.rsplit_once(" [again: ").unwrap_or((what, ""));
-        for line in wrapped(what, WIDTH - 4).iter().chain(&wrapped(again.trim_end_matches(']'), WIDTH - 4)) {
+        // A report of the first version has only `detail`, which includes seed, time and command.
+        let what = violation.get("what").and_then(Value::as_str).unwrap_or_else(|| text(violation, "detail"));
+        let again = violation.get("again").and_then(Value::as_str).unwrap_or_default();
+        for line in wrapped(what, WIDTH - 4).iter().chain(&wrapped(again, WIDTH - 4)) {
             page.line(&format!("    {line}"));
         }
     }
