@@ -84,7 +84,11 @@ impl Host {
     fn start_wireguard_go(&self, other: &Self) -> Result<Child> {
         self.enter()?;
         let (name, own, far, key) = (self.go_device(), self.number, other.number, other.key.public_key());
-        let child = Command::new("wireguard-go").args(["--foreground", &name]).stderr(Stdio::null()).spawn()?;
+        let child = Command::new("wireguard-go")
+            .args(["--foreground", &name])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
         self.run(&format!(
             "for try in $(seq 100); do wg show {name} && break; sleep 0.1; done
              wg set {name} private-key key listen-port {PORT} \
