@@ -119,8 +119,8 @@ fn healed_split_with_same_subnet_and_virtual_address_moves_the_younger_side() {
     assert_eq!(virtual_address(&flock, 1, &left), stable);
     assert_ne!(virtual_address(&flock, 1, &right), stable);
     assert_eq!(subnets(&flock, 1), [cidr("10.8.1.0/24")]);
-    let starts = flock.hosts.iter().flat_map(|host| &host.starts).filter(|start| start.replica.service == key(&right));
-    assert_eq!(starts.count(), 1, "the container moves while it runs: {}", flock.describe());
+    let starts = flock.hosts[1].starts.iter().filter(|start| start.replica.service == key(&right));
+    assert_eq!(starts.count(), 1, "the container moves while it runs");
     let lost = NetworkEvent::SubnetLost { subnet: cidr("10.8.0.0/24"), to: Some("n0".to_string()) };
     assert!(events(&flock, 1).contains(&&lost));
     assert!(events(&flock, 1).iter().any(|event| matches!(event, NetworkEvent::VirtualAddressChanged { .. })));
