@@ -155,9 +155,14 @@ impl Hosts {
         self.deploy_files(stack, &[&self.write_file(stack, compose)])
     }
 
+    /// Plugs a host's cable in, or pulls it.
+    pub fn set_link(&self, n: usize, is_up: bool) {
+        must("ip", &["-n", &self.switch, "link", "set", &self.all[n].name, if is_up { "up" } else { "down" }]);
+    }
+
     /// Cuts a host's link and kills everything on it, as a power cut does.
     pub fn cut_power(&mut self, n: usize) {
-        must("ip", &["-n", &self.switch, "link", "set", &self.all[n].name, "down"]);
+        self.set_link(n, false);
         self.all[n].kill_everything();
     }
 

@@ -8,11 +8,13 @@ mod dns;
 mod failover;
 mod fresh;
 mod idle;
+mod network;
 mod report;
 
 use std::time::{Duration, Instant};
 
 use dunlin_tests::env::has_namespaces;
+use dunlin_tests::hosts;
 use report::Figure;
 
 /// Runs of the failovers, unless told otherwise; other figures take at most [`FEW`].
@@ -20,8 +22,8 @@ const RUNS: usize = 20;
 /// Runs of what varies little.
 const FEW: usize = 5;
 /// Names of the figures, for `--only`.
-const NAMES: [&str; 7] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut"];
-const USAGE: &str = "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut]... [--json]";
+const NAMES: [&str; 8] = ["deploy", "agent", "idle", "dns", "fresh", "kill", "cut", "network"];
+const USAGE: &str = "usage: figures [RUNS] [--only deploy|agent|idle|dns|fresh|kill|cut|network]... [--json]";
 
 struct Wanted {
     runs: usize,
@@ -78,6 +80,9 @@ fn measure(wanted: &Wanted) -> Vec<Figure> {
         } else {
             eprintln!("left out: cut, which needs root and network namespaces");
         }
+    }
+    if is_wanted("network") && hosts::can_run("figures of the service network") {
+        figures.extend(network::figures(wanted.runs));
     }
     figures
 }
