@@ -75,6 +75,15 @@ fn containers_reach_the_members_of_their_networks_and_nobody_else() {
     process_is_a_member(&hosts, &stacks);
     options_of_the_default_network_still_work(&hosts, &stacks);
     status_and_metrics_show_the_tunnel(&hosts);
+    running_containers_move_to_another_pool(&hosts, &stacks);
+}
+
+fn running_containers_move_to_another_pool(hosts: &Hosts, before: &Stacks) {
+    change_pool(&hosts.all);
+    let (client, web) = (container(&hosts.all[0], "shop/client.1"), container(&hosts.all[1], "shop/web.1"));
+    assert_eq!([&client.id, &web.id], [&before.client.id, &before.web.id]);
+    expect_page(&client, "http://db/cgi-bin/client", &address(&client).to_string());
+    expect_page(&client, &format!("http://{}:8080/", hosts.all[1].address), "web");
 }
 
 fn names_lead_to_unpublished_ports(Stacks { client, blog_api, .. }: &Stacks) {

@@ -80,6 +80,18 @@ pub(crate) fn expect_event(host: &Host, words: &str) {
     });
 }
 
+/// Moves the cluster to 10.111.0.0/16, and waits until each host has only the Docker network of its new subnet.
+pub(crate) fn change_pool(hosts: &[Host]) {
+    assert!(hosts[0].dunlin(&["network", "pool", "10.111.0.0/16"]).status.success());
+    for host in hosts {
+        // Each container moves by two calls to the engine, one container after the other.
+        until("the new Docker network alone", 3 * PATIENCE, || {
+            let names = host.docker(&["network", "ls", "--filter", "name=dunlin-", "--format", "{{.Name}}"])?;
+            if names.lines().count() == 1 && names.contains("-10.111.") { Ok(()) } else { Err(names) }
+        });
+    }
+}
+
 /// The lines about dunlin in a host's devices, routes, rules and Docker networks, and its tunnel process.
 pub(crate) fn traces_of_network(host: &Host) -> Vec<String> {
     let listings = [

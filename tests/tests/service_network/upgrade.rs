@@ -25,7 +25,7 @@ fn running_containers_join_the_network_without_losing_a_connection() {
     let services =
         [server("client", "h1", ""), server("db", "h2", "ports: ['9000:9000']"), server("cache", "h2", "expose: [80]")];
     let said = hosts.deploy("shop", &format!("services:\n{}", services.concat()));
-    assert!(said.contains("service network"), "a deploy that relies on the network says so: {said}");
+    assert!(said.contains("no service network on"), "a deploy that relies on the network says so: {said}");
     let (client, db) = (container(&hosts.all[0], "shop/client.1"), container(&hosts.all[1], "shop/db.1"));
     assert_eq!(resolve_one(&client, "db"), hosts.all[1].address);
     let (listener, published) = (listen(&db, 9000), SocketAddr::from((hosts.all[1].address, 9000)));
@@ -47,6 +47,8 @@ fn running_containers_join_the_network_without_losing_a_connection() {
     Connections::open(&client, published, &listener, 1).exchange().expect("the published port");
 
     restart_by_hand_keeps_the_routes(&hosts);
+    change_pool(&hosts.all);
+    expect_page(&container(&hosts.all[0], "shop/client.1"), "http://cache/", "cache");
     turning_off_removes_the_network(&mut hosts);
 }
 
