@@ -3,6 +3,8 @@
 
 #[path = "service_network/application.rs"]
 mod application;
+#[path = "service_network/doctor.rs"]
+mod doctor;
 #[path = "service_network/lifecycle.rs"]
 mod lifecycle;
 #[path = "service_network/reach.rs"]

@@ -134,8 +134,9 @@ async fn list(context: &Arc<Context>, listing: Listing, query: &Query) -> Result
 }
 
 async fn doctor(context: &Arc<Context>) -> Result<Vec<CheckRow>, Problem> {
-    let Examined { mut checks, dns, zone, cluster } = context.door.examine().await?;
+    let Examined { mut checks, dns, zone, cluster, network } = context.door.examine().await?;
     let (settings, bound) = (&context.settings, context.net.local_addr());
+    checks.extend(doctor::check_network(network).await);
     doctor::add_free_space(&mut checks, &settings.data_dir).await;
     let at = context.at.ip();
     let now = setup::still_reached_at(settings, bound, setup::resolve(&settings.join), Some(at)).await;

@@ -5,7 +5,9 @@
 //! that stops leaves device and rules in place, and the next one changes nothing before its node knows the whole cluster.
 
 mod absent_agents;
+mod checkup;
 mod footprint;
+mod ping;
 mod removal;
 mod settings;
 mod startup;
@@ -25,6 +27,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use absent_agents::AbsentAgents;
+pub(crate) use checkup::{Checkup, Observations, PathState, PeerPath};
 pub use dunlin_tunnel::run as run_tunnel;
 pub(crate) use footprint::{Footprint, forget_key};
 pub(crate) use removal::remove_for_good;
@@ -61,6 +64,7 @@ pub(crate) struct Network {
 /// The loop's end of a running worker.
 struct Active {
     header: NodeNetwork,
+    footprint: Footprint,
     wanted: watch::Sender<Option<Wanted>>,
     status: watch::Receiver<WorkerStatus>,
     worker: JoinHandle<()>,

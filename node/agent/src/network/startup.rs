@@ -131,6 +131,7 @@ impl Network {
         let (wanted, maps) = watch::channel(None);
         let active = Active {
             header: NodeNetwork { tunnel: info, subnets: Vec::new() },
+            footprint,
             wanted,
             status: worker.status(),
             worker: tokio::spawn(worker.run(maps)),

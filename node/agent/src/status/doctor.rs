@@ -1,6 +1,7 @@
 //! `dunlin doctor`: what goes wrong in practice, each with a verdict, what was seen, and the remedy. It looks and never
 //! changes anything; what needs waiting (a question to our own DNS server) is done outside the loop.
 
+mod network;
 mod space;
 mod zone;
 
@@ -16,9 +17,11 @@ use dunlin_gossip::time::Instant;
 use crate::api::types::{CheckRow, Verdict};
 use crate::host;
 use crate::host::clock;
+use crate::network::Checkup;
 use crate::run::Agent;
 use crate::status::snapshot::Sight;
 
+pub(crate) use network::check_network;
 pub(crate) use space::add_free_space;
 pub(crate) use zone::{Serves, ask_for_cluster, dns, resolved_conf, resolver};
 
@@ -47,6 +50,7 @@ pub(crate) struct Examined {
     pub(crate) dns: Vec<SocketAddr>,
     pub(crate) zone: String,
     pub(crate) cluster: String,
+    pub(crate) network: Option<Checkup>,
 }
 
 fn check(check: &str, verdict: Verdict, seen: impl Into<String>, remedy: &str) -> CheckRow {
@@ -75,7 +79,9 @@ impl Agent {
         checks.extend([members(&sight), voters(&sight), named, versions(&nodes), state(&sight), conflicts(&sight)]);
         checks.push(records(&sight, &self.node.view().damaged().map(register_text).collect::<Vec<_>>()));
         checks.extend([replicas(&query::allocations(&self.node)), writers(&sight), room(&sight)]);
-        Examined { checks, dns: listens.to_vec(), zone: zone.to_owned(), cluster }
+        checks.push(network::check_participation(&self.network));
+        let network = self.network.checkup(self.me);
+        Examined { checks, dns: listens.to_vec(), zone: zone.to_owned(), cluster, network }
     }
 }
 

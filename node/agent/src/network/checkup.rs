@@ -1,0 +1,134 @@
+//! Gathers what `dunlin doctor` judges: other firewalls' rules, the host's routes, and the path to each peer.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use dunlin_firewall::Finding;
+use dunlin_gossip::id::NodeId;
+use dunlin_network::{HostPlan, NetworkMap, gateway, overlapping_route};
+use dunlin_tunnel::{HostRoute, PeerStatus};
+use ipnet::{IpNet, Ipv4Net};
+
+use super::footprint::Footprint;
+use super::{MTU, Network, Obstacle, ping};
+
+/// One checkup pings at most this many peers, since each ping may cost a handshake.
+const MAX_PINGED: usize = 32;
+/// The size of a packet that fits every path.
+const SMALL_PACKET: u16 = 64;
+
+/// What the loop knows of the network. [`Self::observe`] finds out the rest, off the loop.
+#[derive(Debug)]
+pub(crate) struct Checkup {
+    me: NodeId,
+    footprint: Footprint,
+    map: Arc<NetworkMap>,
+    peers: Vec<PeerStatus>,
+}
+
+/// The state of the network on this host.
+#[derive(Debug)]
+pub(crate) struct Observations {
+    pub(crate) findings: Result<Vec<Finding>, dunlin_firewall::Error>,
+    /// The routes of other programs that overlap a pool, each with that pool.
+    pub(crate) overlaps: std::io::Result<Vec<(HostRoute, Ipv4Net)>>,
+    pub(crate) has_subnet: bool,
+    /// The paths to some or all of the live peers.
+    pub(crate) paths: std::io::Result<Vec<PeerPath>>,
+}
+
+/// The path through the tunnel to one live peer.
+#[derive(Debug)]
+pub(crate) struct PeerPath {
+    pub(crate) node: String,
+    /// The UDP port of the peer's tunnel.
+    pub(crate) port: u16,
+    pub(crate) state: PathState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PathState {
+    Works,
+    /// Small packets come back, and packets of the tunnel's MTU do not.
+    LosesLargePackets,
+    /// The tunnel has heard from the peer, and pings get no answer. A port that is closed in one direction does this.
+    NoEcho,
+    /// The peer's tunnel does not answer.
+    NoHandshake,
+}
+
+impl Network {
+    /// The start of a checkup; none if the node takes no part, or has applied no map yet.
+    pub(crate) fn checkup(&self, me: NodeId) -> Option<Checkup> {
+        let active = self.active.as_ref().ok()?;
+        let map = self.applied.borrow().clone()?;
+        Some(Checkup { me, footprint: active.footprint, map, peers: active.status.borrow().peers.clone() })
+    }
+
+    /// True if the node takes no part, although neither its options nor its address ask for that.
+    pub(crate) const fn is_prevented(&self) -> bool {
+        !matches!(self.active, Ok(_) | Err(Obstacle::TurnedOff | Obstacle::Loopback | Obstacle::NoDns))
+    }
+}
+
+impl Checkup {
+    /// Runs programs and waits for pings, for up to three seconds. It changes nothing.
+    pub(crate) fn observe(&self) -> Observations {
+        let plan = HostPlan::new(&self.map, self.me);
+        Observations {
+            findings: dunlin_firewall::diagnose(&self.footprint.firewall(), &plan),
+            overlaps: self.find_overlaps(),
+            has_subnet: plan.address.is_some(),
+            // A host without a subnet has no route into the tunnel.
+            paths: if plan.address.is_some() { self.ping_peers(&plan) } else { Ok(Vec::new()) },
+        }
+    }
+
+    fn find_overlaps(&self) -> std::io::Result<Vec<(HostRoute, Ipv4Net)>> {
+        let pools = [self.map.pools.containers, self.map.pools.services];
+        let routes = dunlin_tunnel::find_overlapping_routes(Ipv4Net::default().into())?;
+        let is_foreign = |route: &HostRoute| !route.device.as_ref().is_some_and(|name| self.footprint.owns(name));
+        let overlaps = routes.into_iter().filter(is_foreign).filter_map(|route| {
+            let IpNet::V4(destination) = route.destination else { return None };
+            let pool = pools.into_iter().find(|pool| overlapping_route(*pool, &[destination]).is_some())?;
+            Some((route, pool))
+        });
+        Ok(overlaps.collect())
+    }
+
+    fn ping_peers(&self, plan: &HostPlan) -> std::io::Result<Vec<PeerPath>> {
+        let has_session = |key: [u8; 32]| {
+            self.peers.iter().any(|peer| peer.public_key.0 == key && peer.is_answering && peer.last_handshake.is_some())
+        };
+        let live = plan.peers.iter().filter(|peer| !peer.is_down);
+        let mut targets: Vec<_> = live
+            .filter_map(|peer| Some((has_session(peer.public_key), gateway(*peer.subnets.first()?), peer.node)))
+            .collect();
+        // Peers without a session come first.
+        targets.sort_unstable();
+        targets.truncate(MAX_PINGED);
+        let pings = targets.iter().flat_map(|(_, address, _)| [(*address, SMALL_PACKET), (*address, MTU)]);
+        let answered = ping::send_all(&pings.collect())?;
+        let paths = targets.into_iter().filter_map(|(has_session, address, node)| {
+            let host = self.map.hosts.get(&node)?;
+            let state = PathState::judge(&answered, address, has_session);
+            Some(PeerPath { node: host.name.to_string(), port: host.tunnel?.port, state })
+        });
+        Ok(paths.collect())
+    }
+}
+
+impl PathState {
+    fn judge(answered: &BTreeSet<(Ipv4Addr, u16)>, address: Ipv4Addr, has_session: bool) -> Self {
+        if answered.contains(&(address, MTU)) {
+            Self::Works
+        } else if answered.contains(&(address, SMALL_PACKET)) {
+            Self::LosesLargePackets
+        } else if has_session {
+            Self::NoEcho
+        } else {
+            Self::NoHandshake
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Checks the service network: whether the node takes part, other firewalls, the host's routes, the paths to peers.
+
+use std::fmt::Display;
+
+use dunlin_firewall::{Finding, Traffic};
+
+use super::check;
+use crate::api::types::{CheckRow, Verdict};
+use crate::network::{Checkup, MTU, Network, Observations, PathState, PeerPath};
+
+const NETWORK: &str = "network";
+const FIREWALL: &str = "firewall";
+const ROUTES: &str = "routes";
+const TUNNEL: &str = "tunnel";
+const PATH_MTU: &str = "mtu";
+/// What the tunnel adds to a packet at most: the headers of IPv6, UDP and WireGuard.
+const TUNNEL_OVERHEAD: u16 = 80;
+
+/// Says whether the node takes part in the service network.
+pub(super) fn check_participation(network: &Network) -> CheckRow {
+    let sight = network.sight();
+    let seen = format!("{}: {}", sight.kind, sight.reason);
+    match sight.failure {
+        Some(failure) => check(NETWORK, Verdict::Fail, failure, "the agent keeps trying; remove the cause"),
+        None if network.is_prevented() => {
+            check(NETWORK, Verdict::Warn, seen, "remove the cause and restart the agent, or give --network off")
+        }
+        None => check(NETWORK, Verdict::Ok, seen, ""),
+    }
+}
+
+/// Checks the firewall, the routes and the tunnel. It waits for programs and pings, so it runs outside the loop.
+pub(crate) async fn check_network(checkup: Option<Checkup>) -> Vec<CheckRow> {
+    let Some(checkup) = checkup else { return Vec::new() };
+    let Observations { findings, overlaps, has_subnet, paths } =
+        match tokio::task::spawn_blocking(move || checkup.observe()).await {
+            Ok(observations) => observations,
+            Err(error) => return vec![unchecked(FIREWALL, error)],
+        };
+    let mut rows = match findings {
+        Ok(findings) if findings.is_empty() => {
+            vec![check(FIREWALL, Verdict::Ok, "no rule of others is in the way", "")]
+        }
+        Ok(findings) => findings.iter().map(judge_finding).collect(),
+        Err(error) => vec![unchecked(FIREWALL, error)],
+    };
+    rows.push(match overlaps {
+        Ok(overlaps) => {
+            let texts = overlaps.iter().map(|(route, pool)| {
+                let device = route.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
+                format!("the route {}{device} overlaps the pool {pool}", route.destination)
+            });
+            judge_routes(&texts.collect::<Vec<_>>(), has_subnet)
+        }
+        Err(error) => unchecked(ROUTES, error),
+    });
+    match paths {
+        Ok(paths) => rows.extend([judge_tunnel(&paths), judge_mtu(&paths)]),
+        Err(error) => rows.push(unchecked(TUNNEL, error)),
+    }
+    rows
+}
+
+fn unchecked(name: &str, error: impl Display) -> CheckRow {
+    check(name, Verdict::Warn, format!("not checked: {error}"), "remove the cause, and run `dunlin doctor` again")
+}
+
+fn judge_finding(finding: &Finding) -> CheckRow {
+    let (verdict, remedy) = match finding {
+        Finding::TableMissing | Finding::WrongSysctl(_) => {
+            (Verdict::Fail, "the agent puts it back each second; find the program that keeps undoing it")
+        }
+        Finding::Blocked { traffic: Traffic::TunnelPort(_), .. } => {
+            (Verdict::Fail, "accept UDP to that port and to the next one from the other hosts")
+        }
+        Finding::Blocked { .. } => {
+            (Verdict::Fail, "accept what comes from dunlin's tunnel and bridges there; dunlin filters it itself")
+        }
+        Finding::PortsUnguarded => (Verdict::Warn, "use a kernel that has the nftables family `bridge`"),
+        Finding::ShortIdleTimeout { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_tcp_timeout_established"),
+        Finding::TrackingNearlyFull { .. } => (Verdict::Warn, "raise net.netfilter.nf_conntrack_max"),
+    };
+    check(FIREWALL, verdict, finding.to_string(), remedy)
+}
+
+fn judge_routes(overlaps: &[String], has_subnet: bool) -> CheckRow {
+    let remedy = "remove the route, or choose another range with `dunlin network pool`";
+    match (overlaps.is_empty(), has_subnet) {
+        (true, true) => check(ROUTES, Verdict::Ok, "none overlaps the pools", ""),
+        (true, false) => check(ROUTES, Verdict::Warn, "this host has no subnet yet", "`dunlin events` says why"),
+        (false, true) => check(ROUTES, Verdict::Warn, overlaps.join("; "), remedy),
+        (false, false) => check(ROUTES, Verdict::Fail, overlaps.join("; ") + "; this host has no subnet", remedy),
+    }
+}
+
+/// The peers in this state, each with the port of its tunnel; none if there is no such peer.
+fn list_peers(paths: &[PeerPath], state: PathState) -> Option<String> {
+    let peers = paths.iter().filter(|path| path.state == state);
+    let names: Vec<String> = peers.map(|path| format!("{} ({}/udp)", path.node, path.port)).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn judge_tunnel(paths: &[PeerPath]) -> CheckRow {
+    if let Some(peers) = list_peers(paths, PathState::NoHandshake) {
+        let remedy = "let UDP to the tunnel's port through on both hosts and on what lies between";
+        check(TUNNEL, Verdict::Fail, format!("no handshake with {peers}, although gossip gets through"), remedy)
+    } else if let Some(peers) = list_peers(paths, PathState::NoEcho) {
+        let seen = format!("no answer to a ping through the tunnel from {peers}");
+        check(TUNNEL, Verdict::Fail, seen, "run `dunlin doctor` there; the port may be closed in one direction")
+    } else {
+        check(TUNNEL, Verdict::Ok, format!("{0} of {0} pinged peers answer", paths.len()), "")
+    }
+}
+
+fn judge_mtu(paths: &[PeerPath]) -> CheckRow {
+    let Some(peers) = list_peers(paths, PathState::LosesLargePackets) else {
+        return check(PATH_MTU, Verdict::Ok, format!("packets of {MTU} bytes reach every peer that answers"), "");
+    };
+    let remedy = format!("let the path carry UDP packets of {} bytes, or their fragments", MTU + TUNNEL_OVERHEAD);
+    check(PATH_MTU, Verdict::Fail, format!("small packets reach {peers}, and packets of {MTU} bytes do not"), &remedy)
+}

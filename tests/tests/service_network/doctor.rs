@@ -1,0 +1,66 @@
+//! `dunlin doctor` names what is in the way of the service network.
+
+use dunlin_tests::cluster::PATIENCE;
+use dunlin_tests::hosts::{Host, Hosts, can_run};
+use dunlin_tests::wait::until;
+
+#[test]
+fn doctor_names_rules_ports_routes_and_paths_that_are_in_the_way() {
+    if !can_run("doctor_names_rules_ports_routes_and_paths_that_are_in_the_way") {
+        return;
+    }
+    let mut hosts = Hosts::new(2);
+    hosts.form_cluster(&["--network-pool", "10.200.0.0/16"], &[]);
+    let [first, second] = &hosts.all[..] else { unreachable!("there are two hosts") };
+    healthy_network_passes_every_check(first);
+    path_that_loses_large_packets_is_named(first, second);
+    closed_tunnel_port_is_named_at_both_ends(first, second);
+    route_that_overlaps_a_pool_is_named(first);
+}
+
+/// Waits until a check has this verdict, and these words in what it has seen.
+fn expect_check(host: &Host, check: &str, verdict: &str, words: &str) {
+    until(words, PATIENCE, || {
+        let rows = host.json(&["doctor"])?;
+        let mut candidates = rows.as_array().into_iter().flatten().filter(|row| row["check"] == check);
+        let is_there = candidates.any(|row| row["verdict"] == verdict && row["seen"].to_string().contains(words));
+        if is_there { Ok(()) } else { Err(rows.to_string()) }
+    });
+}
+
+/// Gives a host a firewall of the operator's with this one rule for incoming packets.
+fn set_input_rule(host: &Host, rule: &str) {
+    let chain = format!("chain input {{ type filter hook input priority 0; {rule}; }}");
+    let script = format!("add table inet office; delete table inet office; table inet office {{ {chain}; }}");
+    host.run("nft", &[&script]).expect("nft takes the rule");
+}
+
+fn healthy_network_passes_every_check(host: &Host) {
+    expect_check(host, "tunnel", "ok", "1 of 1");
+    for check in ["network", "firewall", "routes", "mtu"] {
+        expect_check(host, check, "ok", "");
+    }
+}
+
+fn path_that_loses_large_packets_is_named(first: &Host, second: &Host) {
+    set_input_rule(second, "udp dport 7401 meta length > 1300 drop");
+    expect_check(first, "mtu", "fail", "small packets reach h2");
+}
+
+fn closed_tunnel_port_is_named_at_both_ends(first: &Host, second: &Host) {
+    set_input_rule(second, "udp dport 7401 drop");
+    expect_check(second, "firewall", "fail", "`udp dport 7401 drop` of chain input (nft inet office)");
+    expect_check(first, "tunnel", "fail", "h2 (7401/udp)");
+    assert_eq!(first.dunlin(&["doctor"]).status.code(), Some(1));
+    set_input_rule(first, "udp dport 7401 drop");
+    expect_check(first, "tunnel", "fail", "no handshake with h2 (7401/udp)");
+    for host in [first, second] {
+        set_input_rule(host, "accept");
+    }
+    expect_check(first, "tunnel", "ok", "1 of 1");
+}
+
+fn route_that_overlaps_a_pool_is_named(host: &Host) {
+    host.run("ip", &["route", "add", "10.200.129.0/24", "dev", "eth0"]).expect("a route");
+    expect_check(host, "routes", "warn", "the route 10.200.129.0/24 on eth0 overlaps the pool 10.200.128.0/17");
+}
