@@ -36,7 +36,7 @@ impl Node {
         }
     }
 
-    /// A record's meaning is not understood here.
+    /// Logs a record that this version cannot read.
     pub(super) fn unreadable(&mut self, id: &RecordId) {
         self.log.node(
             self.me,
@@ -44,7 +44,7 @@ impl Node {
         );
     }
 
-    /// A record is left out.
+    /// Logs a record that is skipped because this agent panicked over it.
     pub(super) fn left_out(&mut self, id: &RecordId) {
         self.log.node(
             self.me,
@@ -52,7 +52,7 @@ impl Node {
         );
     }
 
-    /// A service is run without the fields that this version does not know: whoever reads this node's log shall know it.
+    /// Logs a service that runs without the fields that this version does not know.
     pub(super) fn tell_of_foreign_fields(&mut self, id: &RecordId) {
         if id.kind != Kind::SERVICE {
             return;
@@ -65,7 +65,7 @@ impl Node {
         self.log.node(self.me, NodeEvent::UnknownFields { service, version: self.config.header.version.clone() });
     }
 
-    /// Notes whether a register of which people should know holds values that differ.
+    /// Notes whether a register that people write has values that differ.
     pub(super) fn mark_contested(&mut self, changed: &RecordId) {
         let is_of_people = matches!(
             changed.kind,
@@ -78,7 +78,7 @@ impl Node {
         }
     }
 
-    /// Tells of each register in which a write lost, once, also where all that it holds came at once.
+    /// Logs each register in which a write has lost, once.
     pub(super) fn tell_conflicts(&mut self, out: &mut Outputs) {
         if !self.log.has_contested() {
             return;

@@ -67,7 +67,7 @@ impl Node {
         out: &mut Outputs,
     ) {
         self.merge_before(&request, now, wall);
-        let done = self.request(id, asker, request, now, wall);
+        let done = self.may_ask().and_then(|()| self.request(id, asker, request, now, wall));
         if let Err(reply) = done {
             out.push(Output::Reply(id, reply));
         }
@@ -84,7 +84,6 @@ impl Node {
     ) -> Result<(), Reply> {
         let asked = |warnings| Asked { id, asker, warnings };
         let quiet = || asked(Vec::new());
-        self.may_ask()?;
         match request {
             Request::Deploy { stack, services, policies, waves, options, ack, timeout } => {
                 let (batch, warnings) = self.deployment(&stack, services, &policies, waves, &options, wall)?;
@@ -252,7 +251,7 @@ impl Node {
         warnings.extend(self.voters_warning(services));
         warnings.extend(removals.into_iter().chain(idle));
         let stamp = self.snapshot().stamp(wall);
-        let services = &self.begin_jobs(stack, &self.rollout_editor().anew_as_before(stack, services), stamp);
+        let services = &self.begin_jobs(stack, &self.rollout_editor().keep_restart_times(stack, services), stamp);
         let named = services.keys().map(|name| (name.clone(), stamp)).collect();
         let manifest = self.next_manifest(stack, stamp, named);
         if let Some(waves) = waves {

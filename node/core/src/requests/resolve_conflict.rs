@@ -41,7 +41,7 @@ impl Node {
                 let key = ServiceKey { stack: stack.clone(), service: service.clone() };
                 match &value {
                     Some(payload) => {
-                        if let Some(rollout) = self.rollout_editor().settled_rollout(&key, payload, stamp) {
+                        if let Some(rollout) = self.rollout_editor().resolve_rollout(&key, payload, stamp) {
                             batch.push((RecordId::rollout(&key), Some(rollout)));
                             manifest.rollouts.insert(service.clone(), stamp);
                         }
@@ -91,7 +91,7 @@ impl Node {
             }
             let theirs = self.as_written(&register, kept, *at);
             if let Some(value) = theirs {
-                if let Some(rollout) = self.rollout_editor().settled_rollout(&key, &value, stamp) {
+                if let Some(rollout) = self.rollout_editor().resolve_rollout(&key, &value, stamp) {
                     batch.push((RecordId::rollout(&key), Some(rollout)));
                     rollouts.insert(name.clone(), stamp);
                 }

@@ -36,7 +36,7 @@ impl Node {
         let warning = has_conflict.then(|| format!("{key} had conflicting versions; scaling keeps the one in force"));
         manifest.services.insert(key.service.clone(), stamp);
         let mut batch = Batch::from([(register, Some(payload))]);
-        if let Some(rollout) = self.rollout_editor().scaled_rollout(key, replicas, stamp) {
+        if let Some(rollout) = self.rollout_editor().scale_rollout(key, replicas, stamp) {
             batch.extend(rollout);
             manifest.rollouts.insert(key.service.clone(), stamp);
         }

@@ -22,7 +22,7 @@ use crate::snapshot::Batch;
 use crate::view::View;
 
 impl RolloutEditor<'_> {
-    /// What starts all replicas of services anew, and what their author should know.
+    /// The batch that restarts all replicas of services, and warnings for its author.
     pub(crate) fn restart_all(
         self,
         services: &BTreeSet<ServiceKey>,
@@ -72,7 +72,7 @@ impl RolloutEditor<'_> {
             // What failed must not come back by this.
             service.spec = force.service.spec.clone();
         }
-        service.spec.restarted_ms = self.next_anew(key, &service.spec, stamp);
+        service.spec.restarted_ms = self.next_restart_time(key, &service.spec, stamp);
         let payload = codec::encode(&service);
         if has_gone_back {
             // A newer version may have written the one that is in force, too.
@@ -102,13 +102,13 @@ impl RolloutEditor<'_> {
         if of_asked.is_some_and(|order| turns::is_untried(self.cluster.view, key, order)) {
             warnings.push(alloc::format!("the canaries of {key} are started anew, and the others wait for them still"));
         }
-        let mut batch = self.go_over(key, payload, begun, stamp, manifest);
+        let mut batch = self.switch_revision(key, payload, begun, stamp, manifest);
         self.keep_way_back(key, back, has_gone_back.then_some(asked), &mut batch);
         Ok(batch)
     }
 
-    /// Who goes back once all has begun anew comes to where that led before: to the version before this one, and to none that has
-    /// failed. The last that was put aside is held to be the one before.
+    /// Lets an undo after a restart lead to the previous version, and never to one that failed. The revision that was
+    /// kept last counts as the previous one.
     fn keep_way_back(self, key: &ServiceKey, back: Option<RevisionId>, failed: Option<RevisionId>, batch: &mut Batch) {
         let state = self.cluster.gossip.state();
         // What still runs is looked after by what is kept of it.
@@ -125,15 +125,15 @@ impl RolloutEditor<'_> {
         batch.extend(held.map(|(payload, id)| (id, Some(payload))));
     }
 
-    /// A moment that makes another revision of a specification than any that is known, however wrong clocks were.
-    fn next_anew(self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc) -> u64 {
+    /// A restart time that is later than every known one, even with wrong clocks.
+    fn next_restart_time(self, key: &ServiceKey, spec: &ServiceSpec, stamp: Hlc) -> u64 {
         let known = self.cluster.view.kept(key).map(|(_, kept)| &kept.service.spec).chain([spec]);
         let last = known.map(|spec| spec.restarted_ms).max().unwrap_or(0);
         stamp.wall().0.max(last.saturating_add(1))
     }
 
-    /// The services of a deploy, each with the moment at which it was last started anew.
-    pub(crate) fn anew_as_before(
+    /// Gives the services of a deploy their last restart times, so that an unchanged file restarts nothing.
+    pub(crate) fn keep_restart_times(
         self,
         stack: &StackName,
         services: &BTreeMap<ServiceName, Service>,
@@ -141,22 +141,21 @@ impl RolloutEditor<'_> {
         let mut services = services.clone();
         for (name, service) in &mut services {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
-            service.spec.restarted_ms = self.last_anew(&key);
+            service.spec.restarted_ms = self.last_restart_time(&key);
         }
         services
     }
 
-    /// When a service was last started anew, on disk already or not.
-    fn last_anew(self, key: &ServiceKey) -> u64 {
+    /// When a service was last restarted, on disk or not.
+    fn last_restart_time(self, key: &ServiceKey) -> u64 {
         let on_disk = self.cluster.view.asked(key).map(|(revision, _)| revision);
         let coming = self.last_asked(key).filter(|(asked, _)| Some(*asked) != on_disk);
         let coming = coming.and_then(|(_, record)| record.read_as::<Service>());
         coming.map_or_else(|| self.cluster.view.anew(key), |service| service.spec.restarted_ms)
     }
 
-    /// True if a known revision says the same as a specification, but for what only made all begin anew: an order, or a
-    /// new revision of what goes first.
-    pub(super) fn is_but_anew(self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
+    /// True if a known revision equals a specification except for restarts: by an operator, or by a dependency's update.
+    pub(super) fn differs_only_by_restart(self, key: &ServiceKey, revision: RevisionId, spec: &ServiceSpec) -> bool {
         let plain = |spec: &ServiceSpec| {
             let mut spec = spec.clone();
 

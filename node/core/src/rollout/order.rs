@@ -60,7 +60,12 @@ impl<'a> RolloutEditor<'a> {
             let key = ServiceKey { stack: stack.clone(), service: name.clone() };
             let policy = policies.get(name).copied().unwrap_or_default();
             let begun = self.begin_rollout(&key, policy, *target, stamp, false);
-            self.put_aside(&key, target.revision, begun.as_ref().and_then(|rollout| rollout.from), &mut ordered.batch);
+            self.keep_revision(
+                &key,
+                target.revision,
+                begun.as_ref().and_then(|rollout| rollout.from),
+                &mut ordered.batch,
+            );
             if let Some(rollout) = begun {
                 ordered.batch.push((RecordId::rollout(&key), Some(codec::encode(&rollout))));
                 ordered.rollouts.insert(name.clone(), stamp);
@@ -73,7 +78,7 @@ impl<'a> RolloutEditor<'a> {
         ordered
     }
 
-    /// Drops all that is held about a service's rollouts.
+    /// Deletes a service's rollout, kept revisions and failures.
     pub(crate) fn forget_rollouts(self, key: &ServiceKey, batch: &mut Batch) {
         if self.last_order(key).is_some() {
             batch.push((RecordId::rollout(key), None));
@@ -82,25 +87,25 @@ impl<'a> RolloutEditor<'a> {
         batch.extend(self.cluster.view.failed(key).map(|(register, _)| (register.clone(), None)));
     }
 
-    /// What was said last of a service's rollout, on disk already or not: what is written next supersedes it.
+    /// The latest rollout record of a service, on disk or not.
     pub(super) fn last_order(self, key: &ServiceKey) -> Option<Rollout> {
         let (state, service) = (self.cluster.gossip.state(), self.last_asked(key).map(|(_, record)| record));
         merged_rollout(&state.upcoming(&RecordId::rollout(key)), service.as_ref()).map(|(_, rollout)| rollout)
     }
 
-    /// What a service's author asked for last, on disk already or not, and its revision.
+    /// The latest record of a service, on disk or not, and its revision.
     pub(super) fn last_asked(self, key: &ServiceKey) -> Option<(RevisionId, Record)> {
         let record = self.cluster.gossip.state().upcoming_value(&RecordId::service(key))?;
         let specification = record.payload().and_then(wire::specification).unwrap_or_default();
         Some((RevisionId(hash64(specification)), record))
     }
 
-    /// How many slots were asked for last; none where these are nodes.
+    /// The latest number of replicas; none for a global service.
     fn last_count(self, key: &ServiceKey) -> Option<u32> {
         self.last_asked(key)?.1.read_as::<Service>()?.mode.count()
     }
 
-    /// The register of a rollout that begins now; none where there is nothing to say in one.
+    /// The record of a rollout that begins now. None if it would hold only defaults.
     pub(super) fn begin_rollout(
         self,
         key: &ServiceKey,
@@ -111,7 +116,7 @@ impl<'a> RolloutEditor<'a> {
     ) -> Option<Rollout> {
         let before = self.last_order(key);
         let before = before.as_ref();
-        if before.is_none() && policy == RolloutPolicy::default() && !undo && !self.has_relics(key, to) {
+        if before.is_none() && policy == RolloutPolicy::default() && !undo && !self.has_stale_claims(key, to) {
             return None;
         }
         // Where only some act on what is staged, it is in force nowhere else.
@@ -142,18 +147,17 @@ impl<'a> RolloutEditor<'a> {
                 Rollout { policy, of: to, from, attempt: stamp, paused, promoted: false, undo }
             }
         };
-        Some(self.resized(key, begun, count, stamp))
+        Some(self.resize(key, begun, count, stamp))
     }
 
-    /// A rollout once so many replicas are asked for. Where none was wanted before, or none is any more, it leads from
-    /// nothing, and all begin new: nobody starts an older program on data that the new one may have changed. Only where
-    /// canaries are waited for, or too many failed, the revision before is needed all the same.
+    /// Adapts a rollout to a new number of replicas. From or to zero replicas it has no previous revision, so that no old
+    /// program starts on data that the new one may have changed. Only pending canaries or too many failures keep that revision.
     ///
-    /// Whether too many failed depends on how many there were. So what was borne is over before fewer are asked for.
-    fn resized(self, key: &ServiceKey, rollout: Rollout, count: Option<u32>, stamp: Hlc) -> Rollout {
+    /// The tolerated failures depend on the number of replicas, so scaling down ends a rollout that has tolerated some.
+    fn resize(self, key: &ServiceKey, rollout: Rollout, count: Option<u32>, stamp: Hlc) -> Rollout {
         let (Some(had), Some(count)) = (self.last_count(key), count) else { return rollout };
         let is_idle = had == 0 || count == 0;
-        let is_over = is_idle || (count < had && self.has_borne(key, rollout.of));
+        let is_over = is_idle || (count < had && self.has_tolerated_failures(key, rollout.of));
         let is_needed = || {
             let is_awaited = || turns::awaits_canaries(self.cluster.view, key, &rollout);
             rollout.from.is_some() && (self.has_halted(key, rollout.of) || is_awaited())
@@ -165,8 +169,7 @@ impl<'a> RolloutEditor<'a> {
         Rollout { from: rollout.from.filter(|_| !is_idle), attempt: stamp, ..rollout }
     }
 
-    /// The more replicas there are the more failures are borne. What too many have failed is not to come back by a
-    /// scaling: until the next deploy fewer are borne than have failed it.
+    /// Lowers the tolerated share of failures, so that scaling up does not revive a rollout that has failed.
     fn keep_failed(self, key: &ServiceKey, rollout: &mut Rollout, count: u32) {
         let failed = self.cluster.view.failures(key, rollout.of).count() as u64;
         let policy = if rollout.undo { &mut rollout.policy.rollback } else { &mut rollout.policy.update };
@@ -177,48 +180,47 @@ impl<'a> RolloutEditor<'a> {
         }
     }
 
-    /// True if too many failed a revision, and that had consequences.
+    /// True if too many replicas failed a revision, and the rollout was paused or rolled back for it.
     fn has_halted(self, key: &ServiceKey, revision: RevisionId) -> bool {
         let Some((_, order)) = self.cluster.view.rollout(key) else { return false };
         let policy = if order.undo { &order.policy.rollback } else { &order.policy.update };
         turns::is_halted(self.cluster.view, key, None, revision, policy)
     }
 
-    /// True if all have gone over to a revision that some failed on the way.
-    fn has_borne(self, key: &ServiceKey, revision: RevisionId) -> bool {
+    /// True if all replicas run a revision that some of them failed on the way.
+    fn has_tolerated_failures(self, key: &ServiceKey, revision: RevisionId) -> bool {
         let mut claims = self.cluster.view.of_service(key);
         self.cluster.view.failures(key, revision).next().is_some()
             && !claims.any(|(node, _, alloc)| turns::is_older(self.cluster.view, node, alloc, revision))
     }
 
-    /// True if nothing is wanted of a service, and something is left of it at another revision, as what a dead node
-    /// claimed: by that alone a replica would begin at what it had before.
-    fn has_relics(self, key: &ServiceKey, to: RevisionId) -> bool {
+    /// True if a service is scaled to zero and still has claims at another revision, such as those of a dead node.
+    /// Without a rollout record, a replica would start at that revision.
+    fn has_stale_claims(self, key: &ServiceKey, to: RevisionId) -> bool {
         self.last_count(key) == Some(0) && self.cluster.view.of_service(key).any(|(.., alloc)| alloc.revision != to)
     }
 
-    /// What a scaling writes of its service's rollout, if anything: what a newer version wrote stands, with its fields.
-    pub(crate) fn scaled_rollout(self, key: &ServiceKey, count: u32, stamp: Hlc) -> Option<Batch> {
+    /// The rollout record that a scaling writes, if any. A record with fields of a newer version stays untouched.
+    pub(crate) fn scale_rollout(self, key: &ServiceKey, count: u32, stamp: Hlc) -> Option<Batch> {
         let (asked, _) = self.last_asked(key)?;
         let held = self.last_order(key);
-        let first = || self.has_relics(key, asked).then(|| unordered(asked, stamp));
-        let mut next = self.resized(key, held.clone().or_else(first)?, Some(count), stamp);
+        let first = || self.has_stale_claims(key, asked).then(|| unordered(asked, stamp));
+        let mut next = self.resize(key, held.clone().or_else(first)?, Some(count), stamp);
         self.keep_failed(key, &mut next, count);
         let batch = Batch::from([(RecordId::rollout(key), Some(codec::encode(&next)))]);
         (Some(next) != held && self.cluster.may_edit(&batch).is_ok()).then_some(batch)
     }
 
-    /// A service's rollout once a conflict about it is settled: to the version that stays.
-    pub(crate) fn settled_rollout(self, key: &ServiceKey, payload: &[u8], stamp: Hlc) -> Option<Vec<u8>> {
+    /// The rollout record that leads to the version that wins a conflict.
+    pub(crate) fn resolve_rollout(self, key: &ServiceKey, payload: &[u8], stamp: Hlc) -> Option<Vec<u8>> {
         let held = self.last_order(key)?;
         let target = self.target(key, payload);
         self.begin_rollout(key, held.policy, target, stamp, held.undo).map(|rollout| codec::encode(&rollout))
     }
 
-    /// Keeps the revision that a deploy replaces, and lets go of what is too old, and of failures at what went before. The
-    /// one that the rollout leads away `from` is written again: a removal of the stack at the same moment, which the deploy
-    /// outlives, must not take it away.
-    fn put_aside(self, key: &ServiceKey, to: RevisionId, from: Option<RevisionId>, batch: &mut Batch) {
+    /// Keeps the revision that a deploy replaces, and deletes the oldest kept revisions and outdated failures. It writes
+    /// the revision `from` again, so that a concurrent removal of the stack cannot delete it.
+    fn keep_revision(self, key: &ServiceKey, to: RevisionId, from: Option<RevisionId>, batch: &mut Batch) {
         let Some((asked, replaced)) = self.last_asked(key) else { return };
         let state = self.cluster.gossip.state();
         let again = from.filter(|from| *from != asked || asked == to).map(|from| RecordId::revision(key, from));
@@ -235,7 +237,7 @@ impl<'a> RolloutEditor<'a> {
         // Who starts a service anew each night still finds the versions of last month.
         let is_spare = |revision: RevisionId| {
             ![Some(to), Some(asked), from, force].contains(&Some(revision))
-                && service.as_ref().is_some_and(|service| self.is_but_anew(key, revision, &service.spec))
+                && service.as_ref().is_some_and(|service| self.differs_only_by_restart(key, revision, &service.spec))
                 && !self.cluster.view.of_service(key).any(|(.., alloc)| alloc.revision == revision)
         };
         let all = self.cluster.view.kept(key).map(|(revision, kept)| (kept.hlc, revision));
@@ -249,7 +251,7 @@ impl<'a> RolloutEditor<'a> {
         batch.extend(void.map(|(register, _)| (register.clone(), None)));
     }
 
-    /// What a person orders about a rollout.
+    /// The batch for an operator's pause, resume, promotion or undo.
     pub(crate) fn order_rollout(self, key: &ServiceKey, order: &RolloutOrder, wall: Wall) -> Result<Batch, Reply> {
         let Some((asked, _)) = self.cluster.view.asked(key).filter(|_| self.cluster.view.services().contains_key(key))
         else {
@@ -285,8 +287,8 @@ impl<'a> RolloutEditor<'a> {
         Ok(batch)
     }
 
-    /// The way back to a kept revision: by default to the one before. What has only been started anew since is not meant by
-    /// that, unless this failed.
+    /// The batch that returns to a kept revision, by default the previous one. A restart counts as a revision only if it
+    /// failed.
     fn undo(self, key: &ServiceKey, to: Option<RevisionId>, has_failed: bool, wall: Wall) -> Result<Batch, Reply> {
         let unknown = || ServiceProblem::NoSuchService { name: key.to_string() };
         let (on_disk, service) = self.cluster.view.asked(key).ok_or_else(unknown)?;
@@ -294,7 +296,7 @@ impl<'a> RolloutEditor<'a> {
         // What was asked for last need not be on disk yet: then the way back leads to what is.
         let (asked, held) = self.last_asked(key).ok_or_else(unknown)?;
         let upcoming = held.read_as().unwrap_or_else(|| (**service).clone());
-        let is_other = |revision: &RevisionId| !self.is_but_anew(key, *revision, &upcoming.spec);
+        let is_other = |revision: &RevisionId| !self.differs_only_by_restart(key, *revision, &upcoming.spec);
         let last = self.last_order(key).filter(|rollout| rollout.of == asked).and_then(|rollout| rollout.from);
         let last = last.filter(|from| has_failed || is_other(from));
         let replaced = Some(on_disk).filter(|on_disk| *on_disk != asked && is_other(on_disk));
@@ -323,13 +325,13 @@ impl<'a> RolloutEditor<'a> {
         let policy = self.last_order(key).map(|rollout| rollout.policy).unwrap_or_default();
         let begun = self.begin_rollout(key, policy, target, stamp, true);
         let mut manifest = self.cluster.manifest(&key.stack);
-        let mut batch = self.go_over(key, payload, begun, stamp, &mut manifest);
+        let mut batch = self.switch_revision(key, payload, begun, stamp, &mut manifest);
         batch.push((RecordId::stack(&key.stack), Some(codec::encode(&manifest))));
         Ok(batch)
     }
 
-    /// What makes this the wanted value of a service, with the rollout that begins by it.
-    pub(super) fn go_over(
+    /// The batch that writes a service's new value together with its rollout.
+    pub(super) fn switch_revision(
         self,
         key: &ServiceKey,
         payload: Vec<u8>,
@@ -340,7 +342,7 @@ impl<'a> RolloutEditor<'a> {
         let to = self.revision_of_bytes(key, &payload);
         let mut batch = Batch::from([(RecordId::service(key), Some(payload))]);
         manifest.services.insert(key.service.clone(), stamp);
-        self.put_aside(key, to, begun.as_ref().and_then(|rollout| rollout.from), &mut batch);
+        self.keep_revision(key, to, begun.as_ref().and_then(|rollout| rollout.from), &mut batch);
         if let Some(rollout) = begun {
             batch.push((RecordId::rollout(key), Some(codec::encode(&rollout))));
             manifest.rollouts.insert(key.service.clone(), stamp);
@@ -348,7 +350,7 @@ impl<'a> RolloutEditor<'a> {
         batch
     }
 
-    /// What a service will be once this value is written by this node.
+    /// The revision and the number of replicas that this value has once this node writes it.
     pub(crate) fn target(self, key: &ServiceKey, payload: &[u8]) -> Target {
         let mode = codec::decode_known::<Mode>(payload).ok();
         Target { revision: self.revision_of_bytes(key, payload), count: mode.and_then(|(mode, _)| mode.count()) }
