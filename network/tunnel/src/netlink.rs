@@ -116,7 +116,7 @@ impl Netlink {
         let mut is_notified = false;
         loop {
             match self.socket.read(&mut self.buffer) {
-                Ok(_) => is_notified = true,
+                Ok(_length) => is_notified = true,
                 Err(error) => return is_notified || error.kind() != io::ErrorKind::WouldBlock,
             }
         }

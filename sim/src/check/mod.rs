@@ -2,6 +2,7 @@
 //!
 //! P4 and P8 hold at every moment. P1, P3, P5 and the wholeness of names are *eventually* promises: once faults and writes
 //! have ended, they must hold within the scenario's `settle` and hold at its end. P2 is judged at the end.
+#![expect(clippy::result_large_err, reason = "a checker returns once per look, and its error names its subjects")]
 
 pub(crate) mod answers;
 pub(crate) mod draining_answers;

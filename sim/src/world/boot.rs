@@ -41,7 +41,7 @@ mod tests {
     use super::*;
     use crate::scenario::parse;
     use crate::world::World;
-    use crate::world::start::generation;
+    use crate::world::past_records::generation;
 
     #[test]
     fn what_was_read_for_all_is_what_one_would_have_read() -> Result<(), String> {

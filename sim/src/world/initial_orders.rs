@@ -13,7 +13,7 @@ use dunlin_gossip::wire::{Context, Record, RecordId, codec};
 use crate::scenario::{Ordered, Scenario};
 use crate::world::World;
 use crate::world::host::Host;
-use crate::world::start::{before, generation};
+use crate::world::past_records::{before, generation};
 
 /// It was said so many milliseconds before: in the hour that is not over.
 const SAID: u64 = 60_000;

@@ -15,6 +15,7 @@ pub(crate) mod host_set;
 pub(crate) mod initial_orders;
 pub(crate) mod join_queue;
 pub(crate) mod net;
+mod past_records;
 pub(crate) mod queue;
 pub(crate) mod start;
 pub(crate) mod workload;
@@ -47,8 +48,9 @@ use crate::world::disk::Image;
 use crate::world::event::Event;
 use crate::world::host::Host;
 use crate::world::net::{HostNo, Net};
+use crate::world::past_records::{by_slot, roster};
 use crate::world::queue::{MS, Nanos, Queue, SECOND};
-use crate::world::start::{Past, by_slot, roster};
+use crate::world::start::Past;
 use crate::world::workload::{Behaviour, Effect, ProcessStep};
 
 /// A unit of counted cost is about a microsecond on a fast core.

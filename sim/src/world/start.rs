@@ -17,15 +17,12 @@ use dunlin_core::view::InForce;
 use dunlin_core::{Base, Node};
 use dunlin_gossip::contract::{Boot, GossipInput, GossipOutput, PersistOp};
 use dunlin_gossip::hlc::Hlc;
-use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
-use dunlin_gossip::model::{
-    Asker, DeviceHold, MAX_VOTERS, Mode, Prefer, Protocol, ReplicaKey, RosterEntry, ServiceKey, ServiceSpec, Slot,
-    StackName, VolumeName, VoterList,
-};
+use dunlin_gossip::id::{Actor, ClusterId, NodeId};
+use dunlin_gossip::model::{Asker, DeviceHold, Mode, Prefer, Protocol, ReplicaKey, ServiceKey, Slot};
 use dunlin_gossip::rng::Seed;
 use dunlin_gossip::state::State;
 use dunlin_gossip::time::{Duration, Instant, Wall};
-use dunlin_gossip::wire::{Context, Kind, Record, RecordId, Stamp, codec};
+use dunlin_gossip::wire::{Kind, Record, RecordId, codec};
 use dunlin_names::NameChange;
 
 use crate::check::answers::{Answers, Told};
@@ -38,11 +35,9 @@ use crate::world::World;
 use crate::world::host::Host;
 use crate::world::initial_orders;
 use crate::world::net::HostNo;
+use crate::world::past_records::{DEPLOYED, before, close_hours, generation, header, home, nobody, roster, voters};
 use crate::world::workload::{Effect, ProcessStep};
 
-/// The agents began so long before the world, and the stack was deployed so long before it: hours ago, in an hour that is over.
-const BEGAN: u64 = 3 * 3_600_000;
-const DEPLOYED: u64 = 2 * 3_600_000;
 /// An agent that is alone for longer begins to doubt the others.
 const ALONE: Duration = Duration::from_secs(1);
 
@@ -423,82 +418,6 @@ fn base(hosts: &[Host], held: State) -> Base {
     let alive: Vec<_> = hosts.iter().map(|host| (host.id, generation(host))).collect();
     let wall = hosts.first().map_or(Wall(0), |host| host.clock.wall(0));
     Base::new(held, &alive, wall)
-}
-
-/// What a host's wall clock showed so many milliseconds before the beginning.
-pub(crate) fn before(host: &Host, millis: u64) -> Wall {
-    Wall(host.clock.wall(0).0.saturating_sub(millis))
-}
-
-/// Records by slot.
-pub(crate) fn by_slot(records: Vec<Record>) -> Slots {
-    records.into_iter().map(|record| (record.slot(), record)).collect()
-}
-
-/// The roster records of hosts that the first of them admitted.
-pub(crate) fn roster(hosts: &[Host]) -> Vec<Record> {
-    let Some(first) = hosts.first() else { return Vec::new() };
-    let wall = first.clock.wall(0);
-    let author = Actor { node: first.id, generation: Generation(0) };
-    let entry = |host: &Host| {
-        let by = (host.no != 0).then_some(first.id);
-        let entry: RosterEntry = host.roster_entry(by, wall);
-        let payload = codec::encode(&entry);
-        Record::write(RecordId::roster(host.id), Stamp::Fact { author }, Hlc::from_wall(wall), Some(&payload))
-    };
-    hosts.iter().map(entry).collect()
-}
-
-/// The list of voters to which a flock comes that has been running for long.
-fn voters(hosts: &[Host]) -> Option<Record> {
-    let first = hosts.first()?;
-    let most = hosts.len().min(MAX_VOTERS);
-    let most = if most.is_multiple_of(2) { most - 1 } else { most };
-    let last = hosts.get(..most)?.iter().skip(1);
-    let list = last.fold(VoterList::first(first.id), |list, host| list.toggled(host.id));
-    Some(written(first, BEGAN, RecordId::voters(), &codec::encode(&list)))
-}
-
-/// A host has a volume's data since it claimed what mounts it, right after the deploy.
-fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &VolumeName) -> Record {
-    let claimed = DEPLOYED - 1;
-    let since = Hlc::from_wall(before(host, claimed));
-    let home = spec.home(stack, volume, since, host.id);
-    written(host, claimed, RecordId::volume(volume), &codec::encode(&home))
-}
-
-/// What an agent wrote so long before the world, and nobody else at that time.
-fn written(host: &Host, ago: u64, register: RecordId, value: &[u8]) -> Record {
-    let (author, hlc) = (Actor { node: host.id, generation: generation(host) }, Hlc::from_wall(before(host, ago)));
-    let stamp = Context { author, asker: Asker::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
-    Record::write(register, stamp, hlc, Some(value))
-}
-
-const fn nobody() -> Actor {
-    Actor { node: NodeId([0; 16]), generation: Generation(0) }
-}
-
-/// The boot in which a host has been running when the world begins.
-pub(crate) fn generation(host: &Host) -> Generation {
-    Generation::next(None, before(host, BEGAN).0, 0)
-}
-
-fn header(host: &Host, cluster: ClusterId) -> Record {
-    let header = codec::encode(&host.config(cluster).header);
-    let stamp = Stamp::Sequence { generation: generation(host), sequence: 1 };
-    Record::write(RecordId::header(host.id), stamp, Hlc::from_wall(before(host, BEGAN)), Some(&header))
-}
-
-/// Everybody's publication of the hours that are over, and that all agree on them.
-fn close_hours(hosts: &[Host], held: &mut State) {
-    let publication = |host: &Host| {
-        let me = Actor { node: host.id, generation: generation(host) };
-        held.held_by(me).publish_hours(host.clock.wall(0))
-    };
-    let published: Vec<Record> = hosts.iter().filter_map(publication).collect();
-    published.iter().for_each(|record| held.restore(record.clone()));
-    let settled = held.settle();
-    settled.iter().for_each(|record| held.restore(record.clone()));
 }
 
 #[cfg(test)]

@@ -242,7 +242,7 @@ impl Processes {
             DriverCommand::Attach { alloc, attempt, address } => {
                 let process = self.all.get_mut(&alloc).filter(|process| process.attempt == attempt && process.runs());
                 let outcome =
-                    process.map(|process| process.address = Some(address)).ok_or("it does not run".to_owned());
+                    process.map(|process| process.address = Some(address)).ok_or_else(|| "it does not run".to_owned());
                 let event = DriverEvent::Attached { alloc, attempt, address, outcome };
                 vec![Effect::Tell { after: rng.range(ATTACH), event }]
             }

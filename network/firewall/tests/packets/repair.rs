@@ -181,7 +181,6 @@ fn host_without_a_subnet_gets_its_rules_when_it_wins_one() {
 
 /// 50 networks with 200 containers each, four of them local, in services of ten. Prints the times with `--nocapture`.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the times are printed and not judged")]
 fn large_plan_changes_by_differences() {
     let mut lab = lab!();
     let (client, server) = (lab.container("10.200.1.2", &["stack0"]), lab.container("10.200.2.2", &["stack0"]));

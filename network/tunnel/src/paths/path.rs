@@ -187,7 +187,7 @@ impl Path {
     /// Schedules trials of the direct path while the peer works through a relay.
     pub(super) fn set_relayed(&mut self, now: Instant, is_relayed: bool) {
         if is_relayed && self.is_working() && self.has_session(now) && !self.peer.endpoints.is_empty() {
-            self.next_trial.get_or_insert(now + LONGEST_TRIAL.min(FIRST_TRIAL * (1 << self.trials.min(6))));
+            self.next_trial.get_or_insert_with(|| now + LONGEST_TRIAL.min(FIRST_TRIAL * (1 << self.trials.min(6))));
         } else {
             self.next_trial = None;
         }

@@ -109,7 +109,7 @@ impl Node {
         self.log.replica(self.me, &replica, event);
         self.view.set_refusal(self.me, &replica, Some(view));
         let until = wall.plus(rest);
-        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder: holder };
+        let refusal = Refusal { replica: replica.clone(), revision, reason, count, until, holder };
         self.owned.staged.insert(RecordId::refusal(self.me, &replica), Some(codec::encode(&refusal)));
         self.owned.refusals.insert(replica, refusal);
         rest

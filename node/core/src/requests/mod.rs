@@ -115,8 +115,7 @@ impl Node {
             }
             Request::CreateToken(token) => {
                 tokens::sound(&token)?;
-                let batch = Vec::from([(RecordId::token(token.id), Some(codec::encode(&token)))]);
-                self.write(quiet(), batch, SOON, now, wall)
+                self.write(quiet(), [(RecordId::token(token.id), Some(codec::encode(&token)))].into(), SOON, now, wall)
             }
             Request::RemoveTokens(tokens) => self.write(quiet(), self.revocation(&tokens)?, SOON, now, wall),
             Request::NewVoters { lost_are_off } => {

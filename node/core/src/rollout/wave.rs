@@ -109,7 +109,7 @@ impl Waves {
     /// The verdict to publish for a wave that was in progress when this agent started.
     pub(crate) fn judge_at_boot(&mut self, view: &View, stack: &StackName, wave: &Wave) -> Verdict {
         let outcome = if is_poisoned(view, stack) { Outcome::LeftOut } else { Outcome::Restarted };
-        self.trials.entry(stack.clone()).or_insert(Trial::new(wave.deployed)).conclude(outcome)
+        self.trials.entry(stack.clone()).or_insert_with(|| Trial::new(wave.deployed)).conclude(outcome)
     }
 
     /// Forgets the waves that are over. Returns the stacks whose verdict must be withdrawn.
@@ -132,7 +132,7 @@ impl Waves {
         wave: &Wave,
         now: Instant,
     ) -> Option<Verdict> {
-        let trial = self.trials.entry(stack.clone()).or_insert(Trial::new(wave.deployed));
+        let trial = self.trials.entry(stack.clone()).or_insert_with(|| Trial::new(wave.deployed));
         if trial.outcome != Some(Outcome::LeftOut) && is_poisoned(cluster.view, stack) {
             return Some(trial.conclude(Outcome::LeftOut));
         }

@@ -319,7 +319,7 @@ fn rules_about_others_hold_or_the_replica_waits_and_says_why() {
     circle[0].spec.placing.affinities = vec![Affinity { service: name("b"), ..near(false) }];
     circle[1].spec.placing.affinities = vec![Affinity { service: name("a"), ..near(false) }];
     let [a, b] = circle;
-    let refused = format!("{:?}", flock.deploy(0, &[("a", a), ("b", b)]));
+    let (_, refused) = crate::refused(&flock.deploy(0, &[("a", a), ("b", b)]));
     assert!(refused.contains("shop/a: must be near b, which must be near to what must be near to it"), "{refused}");
 }
 

@@ -84,7 +84,7 @@ fn host(row: &Row<'_>, at: usize, names: &mut BTreeSet<String>) -> Result<Host, 
             platform: Platform { os: "linux".to_owned(), arch: "amd64".to_owned() },
             version: String::new(),
             certificate: Default::default(),
-            supply: supply,
+            supply,
             ..NodeHeader::named(NodeName::new(&format!("n{at}")).map_err(|e| row.wrong("sn", &e.to_string()))?)
         },
     })

@@ -580,7 +580,8 @@ impl Flock {
             }
             DriverCommand::Attach { alloc, attempt, address } => {
                 let container = host.running.get_mut(&alloc).filter(|_| !host.refuses_attach);
-                let outcome = container.map(|spec| spec.network_address = Some(address)).ok_or("refused".to_string());
+                let outcome =
+                    container.map(|spec| spec.network_address = Some(address)).ok_or_else(|| "refused".to_string());
                 DriverEvent::Attached { alloc, attempt, address, outcome }
             }
             DriverCommand::Extend { .. } => return,

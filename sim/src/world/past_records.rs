@@ -1,0 +1,91 @@
+//! Makes the records that a cluster wrote before its simulated world begins: roster, headers, voters and volume homes.
+
+use dunlin_gossip::hlc::Hlc;
+use dunlin_gossip::id::{Actor, ClusterId, Generation, NodeId};
+use dunlin_gossip::model::{Asker, MAX_VOTERS, RosterEntry, ServiceSpec, StackName, VolumeName, VoterList};
+use dunlin_gossip::state::State;
+use dunlin_gossip::time::Wall;
+use dunlin_gossip::wire::{Context, Record, RecordId, Stamp, codec};
+
+use crate::world::host::Host;
+use crate::world::start::Slots;
+
+/// The agents began so long before the world, and the stack was deployed so long before it: hours ago, in an hour that is over.
+const BEGAN: u64 = 3 * 3_600_000;
+pub(super) const DEPLOYED: u64 = 2 * 3_600_000;
+
+/// What a host's wall clock showed so many milliseconds before the beginning.
+pub(crate) fn before(host: &Host, millis: u64) -> Wall {
+    Wall(host.clock.wall(0).0.saturating_sub(millis))
+}
+
+/// Records by slot.
+pub(crate) fn by_slot(records: Vec<Record>) -> Slots {
+    records.into_iter().map(|record| (record.slot(), record)).collect()
+}
+
+/// The roster records of hosts that the first of them admitted.
+pub(crate) fn roster(hosts: &[Host]) -> Vec<Record> {
+    let Some(first) = hosts.first() else { return Vec::new() };
+    let wall = first.clock.wall(0);
+    let author = Actor { node: first.id, generation: Generation(0) };
+    let entry = |host: &Host| {
+        let by = (host.no != 0).then_some(first.id);
+        let entry: RosterEntry = host.roster_entry(by, wall);
+        let payload = codec::encode(&entry);
+        Record::write(RecordId::roster(host.id), Stamp::Fact { author }, Hlc::from_wall(wall), Some(&payload))
+    };
+    hosts.iter().map(entry).collect()
+}
+
+/// The list of voters to which a flock comes that has been running for long.
+pub(super) fn voters(hosts: &[Host]) -> Option<Record> {
+    let first = hosts.first()?;
+    let most = hosts.len().min(MAX_VOTERS);
+    let most = if most.is_multiple_of(2) { most - 1 } else { most };
+    let last = hosts.get(..most)?.iter().skip(1);
+    let list = last.fold(VoterList::first(first.id), |list, host| list.toggled(host.id));
+    Some(written(first, BEGAN, RecordId::voters(), &codec::encode(&list)))
+}
+
+/// A host has a volume's data since it claimed what mounts it, right after the deploy.
+pub(super) fn home(host: &Host, stack: &StackName, spec: &ServiceSpec, volume: &VolumeName) -> Record {
+    let claimed = DEPLOYED - 1;
+    let since = Hlc::from_wall(before(host, claimed));
+    let home = spec.home(stack, volume, since, host.id);
+    written(host, claimed, RecordId::volume(volume), &codec::encode(&home))
+}
+
+/// What an agent wrote so long before the world, and nobody else at that time.
+fn written(host: &Host, ago: u64, register: RecordId, value: &[u8]) -> Record {
+    let (author, hlc) = (Actor { node: host.id, generation: generation(host) }, Hlc::from_wall(before(host, ago)));
+    let stamp = Context { author, asker: Asker::default(), seen: vec![(author, hlc.0)], below: 0 }.into();
+    Record::write(register, stamp, hlc, Some(value))
+}
+
+pub(super) const fn nobody() -> Actor {
+    Actor { node: NodeId([0; 16]), generation: Generation(0) }
+}
+
+/// The boot in which a host has been running when the world begins.
+pub(crate) fn generation(host: &Host) -> Generation {
+    Generation::next(None, before(host, BEGAN).0, 0)
+}
+
+pub(super) fn header(host: &Host, cluster: ClusterId) -> Record {
+    let header = codec::encode(&host.config(cluster).header);
+    let stamp = Stamp::Sequence { generation: generation(host), sequence: 1 };
+    Record::write(RecordId::header(host.id), stamp, Hlc::from_wall(before(host, BEGAN)), Some(&header))
+}
+
+/// Everybody's publication of the hours that are over, and that all agree on them.
+pub(super) fn close_hours(hosts: &[Host], held: &mut State) {
+    let publication = |host: &Host| {
+        let me = Actor { node: host.id, generation: generation(host) };
+        held.held_by(me).publish_hours(host.clock.wall(0))
+    };
+    let published: Vec<Record> = hosts.iter().filter_map(publication).collect();
+    published.iter().for_each(|record| held.restore(record.clone()));
+    let settled = held.settle();
+    settled.iter().for_each(|record| held.restore(record.clone()));
+}
