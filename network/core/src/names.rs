@@ -41,8 +41,8 @@ pub struct Asker {
 pub struct Resolved {
     /// Its addresses. Empty if the name exists and nothing runs.
     pub addresses: Vec<IpAddr>,
-    /// A name relative to the cluster's zone that leads to the same replicas. It is set if these have no address in the
-    /// network, and its records go before `addresses`: the zone knows on which addresses a process listens.
+    /// A name relative to the cluster's zone that leads to the same replicas. It is set if clients reach these at their
+    /// hosts, and its records go before `addresses`: the zone knows on which addresses a process listens.
     pub zone_name: Option<String>,
 }
 
@@ -80,13 +80,15 @@ impl NetworkNames {
         let (mut containers, mut on_host) = (BTreeMap::new(), BTreeMap::new());
         let mut names: BTreeMap<NetworkName, BTreeMap<String, Vec<ServiceKey>>> = BTreeMap::new();
         let mut allocations = BTreeMap::new();
+        // A host without a subnet has no route to the pools.
+        let has_subnet = map.hosts.get(&me).is_some_and(|host| host.pool_address().is_some());
         for (key, service) in &map.services {
             for replica in &service.replicas {
                 let asker = |address| Asker { node: replica.node, address, services: Vec::new() };
                 if let Some(address) = map.address_from(me, replica) {
                     containers.entry(address).or_insert_with(|| asker(Some(address))).add(key);
                     allocations.insert(replica.alloc, key.clone());
-                } else if replica.location == Location::Host && replica.node == me {
+                } else if replica.location == Location::Host && replica.node == me && has_subnet {
                     on_host.entry(key.stack.as_str().to_ascii_lowercase()).or_insert_with(|| asker(None)).add(key);
                 }
             }
@@ -234,9 +236,13 @@ impl NetworkNames {
             Location::Outside if !is_outside => None,
             Location::Host | Location::Outside => self.map.hosts.get(&replica.node).map(|host| host.service_address),
         };
+        // Clients of a stack from an earlier version use published ports, which only the virtual address translates.
+        let needs_published_ports = is_outside || !service.port_aliases.is_empty();
         let zone_name = match selection {
             Selection::Service if is_outside => Some(format!("{}.{}", key.service, key.stack)),
-            Selection::Slot(Slot::Number(n)) if is_outside => Some(format!("{n}.{}.{}", key.service, key.stack)),
+            Selection::Slot(Slot::Number(n)) if needs_published_ports => {
+                Some(format!("{n}.{}.{}", key.service, key.stack))
+            }
             Selection::Service | Selection::Tasks | Selection::Slot(_) | Selection::Allocation(_) => None,
         };
         Resolved { addresses: selected.iter().filter_map(address).collect(), zone_name }

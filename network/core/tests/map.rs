@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    AllocId, EndpointMode, NetworkName, NodeName, ServiceKey, ServiceName, Slot, StackName, TunnelInfo, TunnelKind,
+    AllocId, EndpointMode, NetworkName, NodeName, Protocol, ServiceKey, ServiceName, Slot, StackName, TunnelInfo,
+    TunnelKind,
 };
 use dunlin_network::{
-    Host, HostPlan, Location, Membership, NetworkMap, NetworkNames, Pools, Readiness, Replica, Service,
+    Host, HostPlan, Location, Membership, NetworkMap, NetworkNames, Pools, PortAlias, Readiness, Replica, Service,
 };
 
 const ONE: NodeId = NodeId([1; 16]);
@@ -180,6 +181,23 @@ fn service_outside_the_network_resolves_as_the_zone_does() {
     let resolved = names.resolve(names.container(WEB_1).unwrap(), "db").unwrap();
     assert_eq!(resolved.zone_name.as_deref(), Some("db.shop"));
     assert_eq!(resolved.addresses, [IpAddr::from([192, 0, 2, 2])]);
+}
+
+#[test]
+fn replica_of_a_stack_from_an_earlier_version_resolves_as_the_zone_does() {
+    let mut cluster = Cluster::new();
+    cluster.service("shop/db").port_aliases.push(PortAlias { protocol: Protocol::Tcp, published: 15432, target: 5432 });
+    let names = cluster.names(ONE);
+    let resolved = names.resolve(names.container(WEB_1).unwrap(), "1.db").unwrap();
+    assert_eq!(resolved.zone_name.as_deref(), Some("1.db.shop"));
+}
+
+#[test]
+fn process_on_a_host_without_a_subnet_is_no_member() {
+    let mut cluster = Cluster::new();
+    cluster.service("edge/proxy").replicas[0].location = Location::Host;
+    cluster.0.hosts.get_mut(&ONE).unwrap().subnets.clear();
+    assert_eq!(cluster.names(ONE).host_members("edge"), None);
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Firewall {
     /// Call it before a container starts with a new address: the rules refuse senders that the plan does not know.
     ///
     /// # Errors
-    /// If the kernel or a program refuses. [`Self::repair`] then tries this plan again.
+    /// If the rules are not in force. [`Self::repair`] then tries this plan again.
     pub fn apply(&mut self, plan: &HostPlan) -> Result<(), Error> {
         let is_first = self.plan.is_none();
         if self.plan.as_ref() != Some(plan) {
@@ -106,7 +106,10 @@ impl Firewall {
             self.plan = Some(plan.clone());
             self.stage_ports();
         }
-        let result = self.converge();
+        // The plan is in force once its rules filter all packets. `repair` retries and reports the other steps.
+        let result = self
+            .converge()
+            .or_else(|error| if self.table.is_pending() || !sysctl::filters_bridges() { Err(error) } else { Ok(()) });
         if is_first {
             self.repairs.clear();
         }

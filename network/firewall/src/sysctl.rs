@@ -56,6 +56,11 @@ pub(crate) fn has_bridge_netfilter() -> bool {
     read(BRIDGE_NETFILTER).is_some()
 }
 
+/// True if packets between the ports of a bridge pass our rules.
+pub(crate) fn filters_bridges() -> bool {
+    read(BRIDGE_NETFILTER) == Some(1)
+}
+
 /// The seconds after which the kernel forgets an idle TCP connection.
 pub(crate) fn idle_timeout() -> Option<u32> {
     read("netfilter/nf_conntrack_tcp_timeout_established")

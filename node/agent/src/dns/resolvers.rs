@@ -264,17 +264,9 @@ impl Resolvers {
         Some(self.conf(here?, elsewhere, stack))
     }
 
-    /// The new `resolv.conf` of a running container; none if the one that it has may be better.
-    pub(crate) fn of_running_container(
-        &self,
-        alloc: AllocId,
-        stack: &StackName,
-        options: &[ContainerOption],
-    ) -> Option<ResolvConf> {
-        if self.found().is_map_pending {
-            return None;
-        }
-        self.of_container(alloc, stack, options).filter(|conf| conf.servers.len() > 1 || self.is_attached(alloc))
+    /// True while this node takes part in the service network and cannot tell yet which containers are attached.
+    pub(crate) fn is_map_pending(&self) -> bool {
+        self.found().is_map_pending
     }
 
     /// What a process of the stack shall see in place of the host's `resolv.conf`; none if it sees the host's.

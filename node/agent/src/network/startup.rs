@@ -18,7 +18,7 @@ use super::footprint::{self, Footprint};
 use super::settings::{NetworkMode, load_pool};
 use super::worker::{Report, Worker};
 use super::{Active, MTU, Network, removal};
-use crate::dns::resolvers::WorkloadDns;
+use crate::dns::resolvers::{self, WorkloadDns};
 use crate::driver::{Drivers, EngineObstacle, NetworkLink};
 use crate::host::clock;
 use crate::settings::Settings;
@@ -179,10 +179,25 @@ async fn open(
     opening.await.map_err(|error| Obstacle::System { action: "open the tunnel", source: io::Error::other(error) })?
 }
 
+/// Fails if another program holds port 53 on all addresses. It would answer the containers of other hosts in our place.
+fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
+    let is_ours = settings.dns.iter().any(|at| at.ip().is_unspecified() && at.port() == resolvers::PORT);
+    // No program binds this address by itself.
+    match std::net::UdpSocket::bind(("127.0.255.254", resolvers::PORT)) {
+        Err(source) if source.kind() == io::ErrorKind::AddrInUse && !is_ours => {
+            Err(Obstacle::System { action: "listen on port 53, which another program holds on all addresses", source })
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 fn open_devices(settings: &Settings, footprint: Footprint, is_new: bool) -> Result<Opened, Obstacle> {
     let data = &settings.data_dir;
     dunlin_firewall::check_prerequisites()?;
     let lock = HostLock::take()?;
+    if is_new {
+        check_dns_port(settings)?;
+    }
     let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().map(|interface| interface.interface_name);
     if let Some(device) = interfaces.find(|name| Footprint::is_tunnel(name) && !footprint.owns(name)) {
         return Err(Obstacle::OtherDevice(device));

@@ -14,6 +14,7 @@ mod wiring;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::net::IpAddr;
 use core::net::Ipv4Addr;
 
 use dunlin_gossip::hash::hash64;
@@ -333,17 +334,29 @@ impl Network {
         chores.batch
     }
 
-    /// Chooses the pools of a cluster that has none: the operator's wish, or the first default that overlaps no route.
+    /// Chooses the pools of a cluster that has none: the operator's wish, or the first default that is not in use.
     fn choose_pools(&mut self, context: &Context<'_>, effects: &mut Vec<Effect>) -> Batch {
         let id = RecordId::network_pools();
         let Some(report) = self.routes.as_ref().filter(|_| context.state.upcoming_value(&id).is_none()) else {
             return Batch::new();
         };
         let wished = report.wished_pool.and_then(|range| Pools::within(range).ok());
-        let pools = wished.or_else(|| Pools::avoiding(&report.routes));
+        let pools = wished.or_else(|| Pools::avoiding(&with_member_addresses(&report.routes, context.view)));
         if !core::mem::replace(&mut self.problems.lacks_pools, pools.is_none()) && pools.is_none() {
             effects.push(Effect::Report(NetworkEvent::NoFreePool));
         }
         pools.map(|pools| (id, Some(codec::encode(&pools.to_choice(context.wall, false))))).into_iter().collect()
     }
+}
+
+/// This host's routes, and the address of every member. A pool that held a member would route its gossip into the tunnel.
+fn with_member_addresses(routes: &[Ipv4Net], view: &View) -> Vec<Ipv4Net> {
+    let headers = view.nodes().values().filter_map(|known| known.stated());
+    let addresses =
+        headers.flat_map(|header| header.addresses.iter().map(|at| at.ip()).chain([header.service_address]));
+    let members = addresses.filter_map(|address| match address {
+        IpAddr::V4(address) => Some(Ipv4Net::from(address)),
+        IpAddr::V6(_) => None,
+    });
+    routes.iter().copied().chain(members).collect()
 }

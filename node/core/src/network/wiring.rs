@@ -243,7 +243,7 @@ impl Node {
     /// The batch that moves the network to another range.
     pub(crate) fn pool_change(&self, range: Ipv4Net, wall: Wall) -> Result<Batch, Reply> {
         let pools = Pools::within(range).map_err(|error| NetworkProblem::InvalidPool { error })?;
-        if let Some(route) = pools.overlapping_route(self.network.routes()) {
+        if let Some(route) = pools.overlapping_route(&super::with_member_addresses(self.network.routes(), &self.view)) {
             return Err(NetworkProblem::PoolOverlapsRoute { range, route }.into());
         }
         Ok(Vec::from([(RecordId::network_pools(), Some(codec::encode(&pools.to_choice(wall, true))))]))

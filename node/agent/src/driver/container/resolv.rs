@@ -19,7 +19,7 @@ use nix::errno::Errno;
 use super::dns::DnsSettings;
 use super::engine::{Engine, status};
 use crate::dns::RESOLV_CONF;
-use crate::dns::resolvers::ResolvConf;
+use crate::dns::resolvers::{self, ResolvConf};
 use crate::driver::process::runner::blocking;
 use crate::keeper::mounts;
 
@@ -108,10 +108,13 @@ impl Engine {
         stack: &StackName,
         options: &[ContainerOption],
     ) {
-        let names = self.resolvers.of_running_container(alloc, stack, options);
+        let names = self.resolvers.of_container(alloc, stack, options).filter(|_| !self.resolvers.is_map_pending());
         let names = names.map(|names| DnsSettings::of(options).apply(names));
         let (Some(names), dir) = (names, self.place.attempt(alloc, attempt)) else { return };
-        let write = move || match dir.join(mounts::OWN).exists() && !is_changed_by_container(&dir)? {
+        let write = move || match dir.join(mounts::OWN).exists()
+            && !is_changed_by_container(&dir)?
+            && is_better(&dir, &names)
+        {
             true => write_and_remember(&dir, &names.to_string()),
             false => Ok(()),
         };
@@ -132,6 +135,13 @@ impl Engine {
 fn write_and_remember(dir: &Path, text: &str) -> io::Result<()> {
     mounts::write(dir, text)?;
     fs::write(dir.join(LAST_WRITTEN), text)
+}
+
+/// True if `names` has a second server, or another first one than the container has: that one may be gone with its network.
+fn is_better(dir: &Path, names: &ResolvConf) -> bool {
+    let first = |text: &str| resolvers::servers(text).first().copied();
+    let has_moved = |written: String| first(&written) != first(&names.to_string());
+    names.servers.len() > 1 || fs::read_to_string(dir.join(mounts::OWN)).is_ok_and(has_moved)
 }
 
 fn is_changed_by_container(dir: &Path) -> io::Result<bool> {

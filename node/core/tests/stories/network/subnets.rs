@@ -179,6 +179,13 @@ fn pool_change_to_a_public_or_routed_range_is_refused() {
 }
 
 #[test]
+fn pool_that_holds_the_address_of_a_member_is_refused() {
+    let mut flock = cluster(2);
+    let (_, text) = refused(&ask(&mut flock, 0, Request::SetNetworkPool { range: cidr("10.0.0.0/16") }));
+    assert!(text.contains("route to 10.0.0."), "{text}");
+}
+
+#[test]
 fn subnet_of_removed_node_rests_for_a_day() {
     let (mut flock, winner, loser) = exhausted();
     let subnet = addresses(&flock, "web").into_iter().map(subnet_of).next().expect("one has an address");
