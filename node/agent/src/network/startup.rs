@@ -193,7 +193,10 @@ fn check_dns_port(settings: &Settings) -> Result<(), Obstacle> {
 
 fn open_devices(settings: &Settings, footprint: Footprint, is_new: bool) -> Result<Opened, Obstacle> {
     let data = &settings.data_dir;
-    dunlin_firewall::check_prerequisites()?;
+    // The check runs `nft`, and peers wait only a second for a restart. With the device there, it has passed before.
+    if is_new || nix::net::if_::if_nametoindex(footprint.device().as_str()).is_err() {
+        dunlin_firewall::check_prerequisites()?;
+    }
     let lock = HostLock::take()?;
     if is_new {
         check_dns_port(settings)?;
