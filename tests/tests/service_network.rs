@@ -7,6 +7,8 @@ mod application;
 mod doctor;
 #[path = "service_network/lifecycle.rs"]
 mod lifecycle;
+#[path = "service_network/nightly_applications.rs"]
+mod nightly_applications;
 #[path = "service_network/reach.rs"]
 mod reach;
 #[path = "service_network/support.rs"]
