@@ -75,6 +75,7 @@ fn containers_reach_the_members_of_their_networks_and_nobody_else() {
     process_is_a_member(&hosts, &stacks);
     options_of_the_default_network_still_work(&hosts, &stacks);
     status_and_metrics_show_the_tunnel(&hosts);
+    commands_show_networks_and_hosts(&hosts, &stacks);
     running_containers_move_to_another_pool(&hosts, &stacks);
 }
 
@@ -193,6 +194,19 @@ fn options_of_the_default_network_still_work(hosts: &Hosts, Stacks { client, web
     hosts.at_gateway(|| TcpStream::connect_timeout(&published, ARRIVES)).expect("the published port");
     expect_page(client, &format!("http://{published}/"), "web");
     expect_page(web, &format!("http://{published}/"), "web");
+}
+
+fn commands_show_networks_and_hosts(hosts: &Hosts, Stacks { db, .. }: &Stacks) {
+    let print = |args: &[&str]| String::from_utf8_lossy(&hosts.all[0].dunlin(args).stdout).into_owned();
+    let networks = print(&["network", "ls"]);
+    assert!(networks.lines().any(|line| line.starts_with("shared") && line.contains("blog/api")), "{networks}");
+    let back = print(&["network", "inspect", "shop_back"]);
+    assert!(back.contains(&address(db).to_string()) && back.contains("db, database"), "{back}");
+    let front = hosts.all[0].json(&["network", "inspect", "shop_front"]).expect("the network");
+    assert_eq!(front["admitted_hosts"], serde_json::json!(["h2"]), "the process runs there");
+    let subnets = print(&["network", "hosts"]);
+    assert!(subnets.lines().any(|line| line.starts_with("h2") && line.contains("10.99.")), "{subnets}");
+    assert_eq!(hosts.all[0].dunlin(&["network", "inspect", "absent"]).status.code(), Some(1));
 }
 
 fn status_and_metrics_show_the_tunnel(hosts: &Hosts) {
