@@ -21,6 +21,7 @@ mod origin;
 mod peer;
 mod placing;
 mod ports;
+mod registry;
 mod resources;
 mod rollout;
 mod roster;
@@ -52,6 +53,7 @@ pub use origin::Origin;
 pub use peer::{Peer, Shared, VolumesFrom};
 pub use placing::{Affinity, Placing, Preemptible, Skew, Strategy};
 pub use ports::PortRange;
+pub use registry::RegistryLogin;
 pub use resources::Resources;
 pub use rollout::{
     Canary, Failure, FailureAction, MAX_KEPT, Promotion, Rollout, RolloutPolicy, UpdateOrder, UpdatePolicy,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Kind(pub u16);
 
 impl Kind {
-    // 1 to 31: many writers (desired state). Free: 25 to 31.
+    // 1 to 31: many writers (desired state). Free: 25 to 27, 29 to 31.
 
     /// A stack's manifest ([`StackManifest`](crate::model::StackManifest)), key `RecordId::stack`.
     pub const STACK: Self = Self(1);
@@ -44,6 +44,8 @@ impl Kind {
     pub const VIRTUAL_ADDRESS: Self = Self(23);
     /// When the node that had a subnet was removed ([`Wall`](crate::time::Wall)), key `RecordId::resting_subnet`.
     pub const RESTING_SUBNET: Self = Self(24);
+    /// A login at an image registry ([`RegistryLogin`](crate::model::RegistryLogin)), key `RecordId::registry_login`.
+    pub const REGISTRY_LOGIN: Self = Self(28);
 
     // 32 to 63: one writer (what a node says of itself). Free: 43 to 63.
 

@@ -12,6 +12,7 @@ pub(crate) mod message;
 mod network;
 mod origin;
 mod record;
+mod registry;
 pub mod rehearsal;
 mod rollout;
 mod stamp;
