@@ -1,0 +1,134 @@
+//! The archives of `docker save` and `docker load`.
+//!
+//! Docker up to 24 writes `ID/layer.tar`, later versions an OCI layout, and the containerd store may compress the layers.
+//! All of them end with a `manifest.json` that names the configuration. So [`read`] ignores the paths of layers, and
+//! recognises a layer by its diff id: the digest of its uncompressed content.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, Cursor, Read, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use flate2::Compression;
+use flate2::bufread::{GzEncoder, MultiGzDecoder};
+use serde_json::{Value, json};
+
+use crate::digest::Hasher;
+use crate::password::random_hex;
+use crate::{Digest, MAX_MANIFEST, Store, StoreError};
+
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// The most that all JSON files of an archive may hold together.
+const MAX_DOCUMENTS: u64 = 64 << 20;
+const BLOCK: u64 = 512;
+
+/// A layer of an archive.
+#[derive(Debug)]
+pub struct Layer<'a> {
+    /// The digest of the uncompressed content.
+    pub diff_id: Digest,
+    /// The size of the uncompressed content.
+    pub size: u64,
+    content: &'a File,
+}
+
+impl Layer<'_> {
+    /// The layer as gzip. The settings are fixed, so equal layers give equal blobs on every host.
+    #[must_use]
+    pub fn compress(&self) -> impl Read {
+        GzEncoder::new(BufReader::with_capacity(256 << 10, self.content), Compression::fast())
+    }
+}
+
+/// Reads an archive of one image, passes each wanted layer to `take` once, and returns the image's configuration.
+/// One layer at a time lies in a nameless file in `scratch`.
+///
+/// # Errors
+/// The archive is malformed or lacks a wanted layer, or `take` fails.
+pub fn read<E: From<StoreError>>(
+    archive: impl Read,
+    mut wanted: BTreeSet<Digest>,
+    scratch: &Path,
+    mut take: impl FnMut(Layer<'_>) -> Result<(), E>,
+) -> Result<Vec<u8>, E> {
+    let mut file = create_nameless(scratch).map_err(StoreError::Io)?;
+    let (mut documents, mut room) = (BTreeMap::new(), MAX_DOCUMENTS);
+    let mut archive = tar::Archive::new(archive);
+    for entry in archive.entries().map_err(StoreError::Io)? {
+        let entry = entry.map_err(StoreError::Io)?;
+        if !entry.header().entry_type().is_file() {
+            continue;
+        }
+        let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        let (diff_id, size) = unpack(entry, &mut file).map_err(StoreError::Io)?;
+        if wanted.remove(&diff_id) {
+            take(Layer { diff_id, size, content: &file })?;
+        } else if size <= MAX_MANIFEST.min(room) {
+            let mut bytes = Vec::new();
+            file.read_to_end(&mut bytes).map_err(StoreError::Io)?;
+            if matches!(bytes.first(), Some(b'{' | b'[')) {
+                room -= size;
+                documents.insert(path, bytes);
+            }
+        }
+    }
+    if let Some(missing) = wanted.first() {
+        return Err(StoreError::Invalid(format!("the engine's archive lacks the layer {missing}")).into());
+    }
+    let manifest = documents.get("manifest.json").and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok());
+    let config = manifest.and_then(|manifest| documents.remove(manifest[0]["Config"].as_str()?));
+    config.ok_or_else(|| StoreError::Invalid("the engine's archive lacks the image's configuration".to_owned()).into())
+}
+
+fn create_nameless(folder: &Path) -> io::Result<File> {
+    let path = folder.join(format!("dunlin-layer-{}", random_hex()?));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
+
+/// Replaces the content of `file` by the uncompressed entry, and rewinds it.
+fn unpack(entry: impl Read, file: &mut File) -> io::Result<(Digest, u64)> {
+    file.set_len(0)?;
+    file.rewind()?;
+    let mut entry = BufReader::new(entry);
+    let copied = if entry.fill_buf()?.starts_with(&GZIP_MAGIC) {
+        Hasher::copy(MultiGzDecoder::new(entry), &*file)
+    } else {
+        Hasher::copy(entry, &*file)
+    };
+    file.rewind().and(copied)
+}
+
+/// Streams an image as an archive that `docker load` stores under `tag`. Of an index it takes one processor's image.
+///
+/// # Errors
+/// A blob is missing, or the index has no image for the processor.
+pub fn write(store: &Store, image: &Digest, architecture: &str, tag: &str) -> Result<Box<dyn Read + Send>, StoreError> {
+    let mut manifest = store.manifest(image)?;
+    if let Some(child) = manifest.child_for(architecture) {
+        manifest = store.manifest(child)?;
+    }
+    let Some(config) = &manifest.config else {
+        return Err(StoreError::Invalid(format!("the index has no image for linux/{architecture}")));
+    };
+    let layers: Vec<&str> = manifest.layers.iter().map(|layer| layer.digest.hex()).collect();
+    let listing = json!([{"Config": config.digest.hex(), "RepoTags": [tag], "Layers": layers}]).to_string();
+    let mut archive = member("manifest.json", listing.len() as u64, Cursor::new(listing))?;
+    for digest in manifest.blobs().map(|blob| &blob.digest).collect::<BTreeSet<_>>() {
+        let (file, size) = store.open_blob(digest)?;
+        archive = Box::new(archive.chain(member(digest.hex(), size, file)?));
+    }
+    Ok(Box::new(archive.chain(io::repeat(0).take(2 * BLOCK))))
+}
+
+fn member(path: &str, size: u64, content: impl Read + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
+    let mut header = tar::Header::new_gnu();
+    header.set_path(path)?;
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_cksum();
+    let padding = io::repeat(0).take(size.next_multiple_of(BLOCK) - size);
+    Ok(Box::new(Cursor::new(*header.as_bytes()).chain(content).chain(padding)))
+}

@@ -1,0 +1,201 @@
+//! The catalog of whole images, and the deletion of what it does not name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::blobs::{ALIASES, BLOBS};
+use crate::{Digest, Store, StoreError};
+
+/// How long an image stays after its last push or use.
+pub const KEEP_UNUSED_IMAGES: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// How long a blob stays that belongs to no image. It may be part of a transfer that is still under way.
+pub const KEEP_LOOSE_BLOBS: Duration = Duration::from_secs(24 * 3_600);
+const CATALOG: &str = "catalog.json";
+
+/// An image whose blobs are all in the store.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Entry {
+    /// `repository:tag`. Several entries may have one name; the last one pushed is the current one.
+    pub name: String,
+    /// The digest of its manifest or index.
+    pub digest: Digest,
+    /// The size of all its blobs.
+    pub bytes: u64,
+    /// The processor that it is for. An index names none.
+    pub architecture: Option<String>,
+    /// When it was pushed, in milliseconds since 1970; 0 if this node does not know.
+    pub pushed_ms: u64,
+    /// When it was last added or found in use, in milliseconds since 1970.
+    pub used_ms: u64,
+}
+
+/// Reads the catalog. A damaged one counts as empty: peers bring back the entries, and the blobs are still there.
+pub(crate) fn read(root: &Path) -> Vec<Entry> {
+    fs::read(root.join(CATALOG)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // The catalog is only ever replaced whole.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Store {
+    /// All images. This does not touch the disk.
+    #[must_use]
+    pub fn entries(&self) -> Vec<Entry> {
+        lock(&self.catalog).clone()
+    }
+
+    fn replace_catalog(&self, entries: Vec<Entry>) -> Result<(), StoreError> {
+        if entries == *lock(&self.catalog) {
+            return Ok(());
+        }
+        let next = self.root.join("catalog.next");
+        let mut file = File::create(&next)?;
+        file.write_all(&serde_json::to_vec(&entries).map_err(std::io::Error::from)?)?;
+        file.sync_all()?;
+        fs::rename(next, self.root.join(CATALOG))?;
+        File::open(&self.root)?.sync_all()?;
+        *lock(&self.catalog) = entries;
+        Ok(())
+    }
+
+    /// The blobs of an image with their sizes, its manifests included.
+    fn blobs_of(&self, image: &Digest) -> Result<BTreeMap<Digest, u64>, StoreError> {
+        let (mut blobs, mut open) = (BTreeMap::new(), vec![image.clone()]);
+        while let Some(digest) = open.pop() {
+            if !blobs.contains_key(&digest) {
+                let manifest = self.manifest(&digest)?;
+                blobs.extend(manifest.blobs().map(|blob| (blob.digest.clone(), blob.size)));
+                open.extend(manifest.children().cloned());
+                blobs.insert(digest.clone(), self.size_of(&digest).unwrap_or(0));
+            }
+        }
+        Ok(blobs)
+    }
+
+    /// Adds an image to the catalog, or renews its entry.
+    ///
+    /// # Errors
+    /// A blob of the image is missing, or the disk fails.
+    pub fn add_image(&self, name: &str, digest: &Digest, pushed_ms: u64, now_ms: u64) -> Result<Entry, StoreError> {
+        let _changing = lock(&self.changing);
+        let blobs = self.blobs_of(digest)?;
+        if let Some((missing, _)) = blobs.iter().find(|(blob, size)| self.size_of(blob) != Some(**size)) {
+            return Err(StoreError::MissingBlob(missing.clone()));
+        }
+        let config = self.manifest(digest)?.config.map(|config| self.read_small(&config.digest)).transpose()?;
+        let config: Value = config.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let (same, mut entries): (Vec<_>, Vec<_>) =
+            self.entries().into_iter().partition(|entry| entry.name == name && entry.digest == *digest);
+        let entry = Entry {
+            name: name.to_owned(),
+            digest: digest.clone(),
+            bytes: blobs.values().sum(),
+            architecture: config["architecture"].as_str().map(str::to_owned),
+            pushed_ms: same.iter().map(|entry| entry.pushed_ms).fold(pushed_ms, u64::max),
+            used_ms: now_ms,
+        };
+        entries.push(entry.clone());
+        self.replace_catalog(entries)?;
+        Ok(entry)
+    }
+
+    /// Removes the chosen images, and deletes the blobs that no other image has. Returns the freed bytes.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn remove_images(&self, is_chosen: impl Fn(&Entry) -> bool) -> Result<u64, StoreError> {
+        let _changing = lock(&self.changing);
+        let (removed, kept): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(is_chosen);
+        if removed.is_empty() {
+            return Ok(0);
+        }
+        let needed = self.blobs_of_all(&kept)?;
+        self.replace_catalog(kept)?;
+        let blobs: BTreeMap<_, _> = removed.iter().flat_map(|entry| self.blobs_of(&entry.digest)).flatten().collect();
+        let unneeded = blobs.into_iter().filter(|(blob, _)| !needed.contains(blob));
+        Ok(unneeded.filter(|(blob, _)| fs::remove_file(self.blob_path(blob)).is_ok()).map(|(_, size)| size).sum())
+    }
+
+    fn blobs_of_all(&self, entries: &[Entry]) -> Result<BTreeSet<Digest>, StoreError> {
+        let mut all = BTreeSet::new();
+        for entry in entries {
+            match self.blobs_of(&entry.digest) {
+                Ok(blobs) => all.extend(blobs.into_keys()),
+                // The manifest may be readable later, so its layers must not count as unneeded.
+                Err(error @ StoreError::Io(_)) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(all)
+    }
+
+    /// Removes images after [`KEEP_UNUSED_IMAGES`] without use, and loose blobs after [`KEEP_LOOSE_BLOBS`].
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn sweep(&self, in_use: &BTreeSet<Digest>, now_ms: u64) -> Result<(), StoreError> {
+        let _changing = lock(&self.changing);
+        let mut entries = self.entries();
+        entries.iter_mut().filter(|entry| in_use.contains(&entry.digest)).for_each(|entry| entry.used_ms = now_ms);
+        entries.retain(|entry| Duration::from_millis(now_ms.saturating_sub(entry.used_ms)) < KEEP_UNUSED_IMAGES);
+        let needed = self.blobs_of_all(&entries)?;
+        self.replace_catalog(entries)?;
+        let limit = UNIX_EPOCH + Duration::from_millis(now_ms).saturating_sub(KEEP_LOOSE_BLOBS);
+        let files = |folder: &str| fs::read_dir(self.root.join(folder)).into_iter().flatten().flatten();
+        for file in files(BLOBS) {
+            let is_needed = file.file_name().to_str().and_then(Digest::from_hex).is_some_and(|d| needed.contains(&d));
+            if !is_needed && file.metadata()?.modified()? < limit {
+                fs::remove_file(file.path())?;
+            }
+        }
+        for file in files(ALIASES) {
+            let blob = Digest::parse(&fs::read_to_string(file.path()).unwrap_or_default());
+            if blob.is_none_or(|blob| self.size_of(&blob).is_none()) {
+                fs::remove_file(file.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all blobs of an image, deletes the damaged ones, and drops the images that are no longer whole.
+    /// Returns true if the image is intact.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn verify_image(&self, image: &Digest) -> Result<bool, StoreError> {
+        let (mut seen, mut damaged, mut open) = (BTreeSet::new(), Vec::new(), vec![(image.clone(), true)]);
+        while let Some((digest, is_manifest)) = open.pop() {
+            if !seen.insert(digest.clone()) {
+                continue;
+            }
+            if !self.is_intact(&digest) {
+                damaged.push(digest);
+            } else if is_manifest {
+                let manifest = self.manifest(&digest)?;
+                open.extend(manifest.blobs().map(|blob| (blob.digest.clone(), false)));
+                open.extend(manifest.children().map(|child| (child.clone(), true)));
+            }
+        }
+        if damaged.is_empty() {
+            return Ok(true);
+        }
+        let _changing = lock(&self.changing);
+        for blob in &damaged {
+            let _missing = fs::remove_file(self.blob_path(blob));
+        }
+        let is_whole = |entry: &Entry| {
+            self.blobs_of(&entry.digest).is_ok_and(|blobs| blobs.keys().all(|blob| self.size_of(blob).is_some()))
+        };
+        self.replace_catalog(self.entries().into_iter().filter(is_whole).collect())?;
+        Ok(false)
+    }
+}

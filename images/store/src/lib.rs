@@ -1,0 +1,21 @@
+//! Container images on one node's disk.
+//!
+//! A [`Store`] holds blobs under their digests, and a catalog of the images whose blobs are all there. [`archive`] reads
+//! what `docker save` writes, and writes what `docker load` reads. Every call blocks, and none holds a layer in memory.
+//!
+//! Never here: sockets, peers, clocks, and the decision which images a node needs.
+
+pub mod archive;
+mod blobs;
+mod catalog;
+mod digest;
+mod error;
+mod manifest;
+mod password;
+
+pub use blobs::{BlobWriter, Store};
+pub use catalog::{Entry, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES};
+pub use digest::Digest;
+pub use error::StoreError;
+pub use manifest::{Descriptor, MAX_MANIFEST, Manifest};
+pub use password::Password;

@@ -1,0 +1,156 @@
+//! The store on a real directory.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Read as _;
+use std::time::{Duration, UNIX_EPOCH};
+
+use dunlin_store::{Digest, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES, Manifest, Password, Store, StoreError, archive};
+use tempfile::TempDir;
+
+const CONFIG: &[u8] = br#"{"architecture":"arm64"}"#;
+
+fn open() -> (TempDir, Store) {
+    let dir = TempDir::new().unwrap();
+    let store = Store::open(dir.path());
+    (dir, store)
+}
+
+fn ms_from_now(later: Duration) -> u64 {
+    u64::try_from((UNIX_EPOCH.elapsed().unwrap() + later).as_millis()).unwrap()
+}
+
+fn add(store: &Store, name: &str, layers: &[&[u8]]) -> Digest {
+    let layers: Vec<_> = layers.iter().map(|layer| store.put(layer).unwrap()).collect();
+    let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &layers)).unwrap();
+    store.add_image(name, &manifest.digest, 1, ms_from_now(Duration::ZERO)).unwrap().digest
+}
+
+fn has(store: &Store, content: &[u8]) -> bool {
+    store.size_of(&Digest::of(content)).is_some()
+}
+
+fn count_files(dir: &TempDir, folder: &str) -> usize {
+    fs::read_dir(dir.path().join(folder)).into_iter().flatten().count()
+}
+
+fn tar_of(files: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (path, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, path, *content).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+/// Reads an archive whose only wanted layer is `layer`. Returns the configuration and the compressed layer.
+fn import(archive: &[u8], layer: &[u8]) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
+    let (scratch, mut compressed) = (TempDir::new().unwrap(), Vec::new());
+    let take = |layer: archive::Layer<'_>| layer.compress().read_to_end(&mut compressed).map(drop).map_err(StoreError::Io);
+    let config = archive::read(archive, [Digest::of(layer)].into(), scratch.path(), take)?;
+    Ok((config, compressed))
+}
+
+#[test]
+fn blob_with_a_wrong_digest_is_not_stored() {
+    let (dir, store) = open();
+    let mut writer = store.create_blob(0).unwrap();
+    writer.append(b"other").unwrap();
+    assert!(matches!(writer.commit(Some(&Digest::of(b"layer"))), Err(StoreError::WrongDigest { .. })));
+    assert_eq!((count_files(&dir, "blobs"), count_files(&dir, "incoming")), (0, 0));
+}
+
+#[test]
+fn reopening_after_a_crash_keeps_images_and_deletes_unfinished_blobs() {
+    let (dir, store) = open();
+    add(&store, "a:1", &[b"layer"]);
+    std::mem::forget(store.create_blob(0).unwrap());
+    assert_eq!(Store::open(dir.path()).entries(), store.entries());
+    assert_eq!(count_files(&dir, "incoming"), 0);
+}
+
+#[test]
+fn blob_larger_than_the_free_space_is_refused_before_its_first_byte() {
+    assert!(matches!(open().1.create_blob(1 << 60), Err(StoreError::DiskFull { .. })));
+}
+
+#[test]
+fn image_that_lacks_a_layer_is_not_listed() {
+    let (_dir, store) = open();
+    let absent = dunlin_store::Descriptor { digest: Digest::of(b"absent"), size: 6 };
+    let manifest = store.put(&Manifest::write(&store.put(CONFIG).unwrap(), &[absent])).unwrap();
+    assert!(matches!(store.add_image("a:1", &manifest.digest, 0, 0), Err(StoreError::MissingBlob(_))));
+    assert_eq!(store.entries(), []);
+}
+
+#[test]
+fn removing_an_image_keeps_the_layers_that_another_has() {
+    let (_dir, store) = open();
+    add(&store, "a:1", &[b"base", b"a"]);
+    add(&store, "b:1", &[b"base", b"b"]);
+    store.remove_images(|entry| entry.name == "a:1").unwrap();
+    assert_eq!([has(&store, b"base"), has(&store, b"a"), has(&store, b"b")], [true, false, true]);
+}
+
+#[test]
+fn sweep_deletes_loose_blobs_and_unused_images_only_after_their_time() {
+    let (_dir, store) = open();
+    let in_use = BTreeSet::from([add(&store, "used:1", &[b"used"])]);
+    add(&store, "unused:1", &[b"unused"]);
+    store.put(b"loose").unwrap();
+    let minute = Duration::from_secs(60);
+    for (later, expected) in [
+        (minute, [true, true, true]),
+        (KEEP_LOOSE_BLOBS + minute, [true, true, false]),
+        (KEEP_UNUSED_IMAGES + minute, [true, false, false]),
+    ] {
+        store.sweep(&in_use, ms_from_now(later)).unwrap();
+        assert_eq!([has(&store, b"used"), has(&store, b"unused"), has(&store, b"loose")], expected, "{later:?}");
+    }
+}
+
+#[test]
+fn verifying_drops_a_damaged_layer_and_all_images_that_have_it() {
+    let (dir, store) = open();
+    let image = add(&store, "a:1", &[b"base", b"a"]);
+    add(&store, "b:1", &[b"base"]);
+    assert!(store.verify_image(&image).unwrap());
+    fs::write(dir.path().join("blobs").join(&Digest::of(b"base").as_str()[7..]), b"vase").unwrap();
+    assert!(!store.verify_image(&image).unwrap());
+    assert_eq!(store.entries(), []);
+    assert_eq!([has(&store, b"base"), has(&store, b"a")], [false, true]);
+}
+
+#[test]
+fn all_archive_formats_give_the_same_compressed_layer() {
+    let old = tar_of(&[("1/layer.tar", b"layer"), ("c.json", CONFIG), ("manifest.json", br#"[{"Config":"c.json"}]"#)]);
+    let expected = import(&old, b"layer").unwrap();
+    assert_eq!(expected.0, CONFIG);
+    for layer in [b"layer", expected.1.as_slice()] {
+        let listing = br#"[{"Config":"blobs/sha256/c"}]"#;
+        let oci = tar_of(&[("blobs/sha256/c", CONFIG), ("blobs/sha256/1", layer), ("manifest.json", listing)]);
+        assert_eq!(import(&oci, b"layer").unwrap(), expected);
+    }
+    assert!(import(&old, b"absent").unwrap_err().to_string().contains("lacks the layer"));
+}
+
+#[test]
+fn written_archive_can_be_read_again() {
+    let (_dir, store) = open();
+    let mut bytes = Vec::new();
+    archive::write(&store, &add(&store, "a:1", &[b"layer"]), "arm64", "a:1").unwrap().read_to_end(&mut bytes).unwrap();
+    assert_eq!(import(&bytes, b"layer").unwrap().0, CONFIG);
+}
+
+#[test]
+fn digest_that_could_leave_the_directory_does_not_parse() {
+    assert_eq!(Digest::parse(&format!("sha256:../{}", "0".repeat(61))), None);
+    assert!(serde_json::from_str::<Digest>(r#""sha256:../x""#).is_err());
+}
+
+#[test]
+fn password_refuses_an_empty_and_a_wrong_header() {
+    let password = Password::generate().unwrap();
+    assert!(!password.accepts(b"") && !password.accepts(b"Basic ZHVubGluOg=="));
+}
