@@ -31,8 +31,10 @@ fn root() -> PathBuf {
 
 /// Every Rust file of the workspace, relative to its root.
 fn sources() -> Vec<PathBuf> {
-    let mut open: Vec<PathBuf> =
-        ["gossip", "dns", "network", "images", "node", "sim", "tests"].iter().map(|folder| root().join(folder)).collect();
+    let mut open: Vec<PathBuf> = ["gossip", "dns", "network", "images", "node", "sim", "tests"]
+        .iter()
+        .map(|folder| root().join(folder))
+        .collect();
     let mut files = Vec::new();
     while let Some(path) = open.pop() {
         for entry in fs::read_dir(&path).expect("a readable folder") {

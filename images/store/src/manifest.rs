@@ -53,9 +53,7 @@ impl Manifest {
     /// Writes the manifest of an image with gzip layers. Equal arguments give equal bytes.
     #[must_use]
     pub fn write(config: &Descriptor, layers: &[Descriptor]) -> Vec<u8> {
-        let describe = |kind: &str, blob: &Descriptor| {
-            json!({"digest": blob.digest, "mediaType": format!("application/vnd.docker.{kind}"), "size": blob.size})
-        };
+        let describe = |kind: &str, blob: &Descriptor| json!({"digest": blob.digest, "mediaType": format!("application/vnd.docker.{kind}"), "size": blob.size});
         let layers: Vec<Value> = layers.iter().map(|layer| describe("image.rootfs.diff.tar.gzip", layer)).collect();
         let manifest = json!({
             "config": describe("container.image.v1+json", config),

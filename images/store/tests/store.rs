@@ -47,7 +47,8 @@ fn tar_of(files: &[(&str, &[u8])]) -> Vec<u8> {
 /// Reads an archive whose only wanted layer is `layer`. Returns the configuration and the compressed layer.
 fn import(archive: &[u8], layer: &[u8]) -> Result<(Vec<u8>, Vec<u8>), StoreError> {
     let (scratch, mut compressed) = (TempDir::new().unwrap(), Vec::new());
-    let take = |layer: archive::Layer<'_>| layer.compress().read_to_end(&mut compressed).map(drop).map_err(StoreError::Io);
+    let take =
+        |layer: archive::Layer<'_>| layer.compress().read_to_end(&mut compressed).map(drop).map_err(StoreError::Io);
     let config = archive::read(archive, [Digest::of(layer)].into(), scratch.path(), take)?;
     Ok((config, compressed))
 }

@@ -1,16 +1,27 @@
 //! Asks engines for the digests that a deploy needs, and has the engine release images that no revision names.
 //! [`dunlin_core::images`] decides what to ask and what the answers mean.
+//!
+//! The modules below are the node's image store, for images that no registry has (`docs/src/design/images.md`).
+
+mod copies;
+mod fetch;
+mod peers;
+mod registry;
+mod store;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::Problem;
-use dunlin_core::images::{Lookup, PullPolicy, Resolved};
+use dunlin_core::images::{Lookup, PullPolicy, Resolved, stored};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
+
+pub(crate) use peers::{Request, SURVEY};
+pub(crate) use store::{ImageStore, append_body, current, parse_digest, read_pieces};
 
 use crate::api::Context;
 use crate::api::call::Door;
@@ -33,6 +44,10 @@ pub(crate) async fn pin(
     services: &mut BTreeMap<ServiceName, Service>,
     policies: &BTreeMap<ServiceName, PullPolicy>,
 ) -> Result<Vec<String>, Problem> {
+    if services.iter().any(|(name, service)| stored::name_to_look_up(service, policies.get(name)).is_some()) {
+        let entries = context.drivers.image_store()?.current_entries().await?.into_iter();
+        stored::pin(services, policies, &entries.map(|(name, entry)| (name, entry.digest.to_string())).collect());
+    }
     let pinning = context.door.pinning(stack.clone()).await?;
     let engines = pinning.engines.as_slice();
     let answer = |lookup: Lookup| async move { resolve(context, engines, &lookup).await.map(|found| (lookup, found)) };
@@ -55,8 +70,14 @@ async fn resolve(context: &Context, engines: &[NodeId], lookup: &Lookup) -> Opti
     None
 }
 
-/// Releases unused images now and then, for as long as the agent runs.
-pub(crate) async fn release_unused(door: Door, drivers: Arc<Drivers>) {
+/// Tends the images of the engine and of the store, for as long as the agent runs.
+pub(crate) async fn maintain(door: Door, drivers: Arc<Drivers>) {
+    let Ok(store) = drivers.image_store() else { return };
+    tokio::join!(copies::maintain(store), release_unused(door, drivers));
+}
+
+/// Has the engine release unused images now and then.
+async fn release_unused(door: Door, drivers: Arc<Drivers>) {
     loop {
         sleep(RELEASE_EVERY).await;
         drivers.release_images(async { door.images_in_use().await.ok() }).await;

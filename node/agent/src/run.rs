@@ -300,6 +300,7 @@ impl Agent {
             Call::Searchers(at, back) => drop(back.send(seeds::searchers(self.node.gossip(), at))),
             Call::Pinning(stack, back) => drop(back.send(Pinning::new(self.node.view(), &stack, clock::wall()))),
             Call::ImagesInUse(back) => drop(back.send(images::in_use(self.node.view()))),
+            Call::StoreFacts(back) => drop(back.send(images::stored::StoreFacts::new(self.node.view()))),
             Call::Doctor(back) => drop(back.send(self.examine())),
             Call::Rotate(back) => drop(back.send(self.rotate_for_operator())),
             Call::Events(back) => drop(back.send(self.events.follow())),

@@ -192,7 +192,7 @@ async fn agent(
 
     let lookout = tokio::spawn(resolvers::look(door.clone(), resolvers, cluster.to_string()));
     let sweeper = tokio::spawn(crate::storage::work_dirs::sweep(door.clone(), Arc::clone(&agent.drivers)));
-    let releases = tokio::spawn(images::release_unused(door.clone(), Arc::clone(&agent.drivers)));
+    let releases = tokio::spawn(images::maintain(door.clone(), Arc::clone(&agent.drivers)));
     let seeds = tokio::spawn(seeds::tend(settings.join.clone(), agent.me, door, agent.net.clone(), seeds::resolve));
     let moves = addresses::watch(settings, Arc::clone(&agent.drivers), agent.net.local_addr(), at.ip());
     let (end, moved) = tokio::select! {
@@ -241,6 +241,7 @@ async fn begin(settings: &Settings, pulse: &Arc<Pulse>, past: &Past<'_>) -> Resu
     let (names, drivers) = workloads(settings, &membership, seed, &resolvers, at.ip(), driver_events).await?;
 
     let (door, calls) = Door::new();
+    drivers.set_image_store(images::ImageStore::open(&settings.data_dir, me, net.clone(), door.clone()));
     let api = Api::open(settings, me, net.clone(), door.clone(), at)?;
     let (network, network_reports) = Network::start(settings, me, at.ip(), &drivers).await?;
     let (custody, handed) = Custody::new(membership.keys.clone(), settings, net.clone());

@@ -5,6 +5,7 @@ mod deploy;
 mod dns;
 mod exec;
 mod foreign;
+mod image;
 mod logs;
 mod network;
 mod node;
@@ -27,6 +28,7 @@ pub(crate) use deploy::{Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use foreign::hinted;
+pub(crate) use image::Image;
 pub(crate) use logs::Logs;
 pub(crate) use network::Network;
 pub(crate) use node::{Labels, Node, OrderOptions};
@@ -143,6 +145,9 @@ pub(crate) enum Command {
     /// Named volumes: where their data is, and its end
     #[command(subcommand)]
     Volume(Volume),
+    /// Images that nodes store and pass to each other, without a registry
+    #[command(subcommand)]
+    Image(Image),
     /// Show the service network: Compose networks, their members, and the hosts' subnets
     #[command(subcommand)]
     Network(Network),

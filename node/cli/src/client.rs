@@ -17,6 +17,9 @@ const SLACK: Duration = Duration::from_secs(15);
 /// Largest answer that is read whole.
 const MAX_BODY: u64 = 64 << 20;
 
+/// The size of an upload's chunks.
+const UPLOAD_PIECE: u64 = 256 << 10;
+
 /// A client of one agent.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
@@ -40,6 +43,7 @@ impl Asked {
         let shown_by = match what {
             "ca" => "dunlin status --json",
             "conflicts" => "dunlin conflicts",
+            "images" => "dunlin image ls",
             "nodes" => "dunlin nodes",
             "tokens" => "dunlin token ls",
             "volumes" => "dunlin volume ls",
@@ -125,7 +129,38 @@ impl Client {
         within: Duration,
     ) -> Result<T, Failure> {
         let asked = Asked::new(method, path, Some(within));
-        let mut answer = self.open(method, path, body, asked)?;
+        self.read_document(self.open(method, path, body, asked)?, method, path, asked)
+    }
+
+    /// Uploads a stream of any length. The agent has `within` to answer after its end.
+    ///
+    /// # Errors
+    /// If the stream fails, or the agent is not there, or says no.
+    pub(crate) fn put<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        mut body: impl Read,
+        within: Duration,
+    ) -> Result<T, Failure> {
+        let asked = Asked::new("PUT", path, Some(within + SLACK));
+        let mut upload = Speaking(self.connect("PUT", path, "transfer-encoding: chunked", asked)?);
+        loop {
+            let mut piece = Vec::new();
+            body.by_ref().take(UPLOAD_PIECE).read_to_end(&mut piece).map_err(|e| Failure::failed(e.to_string()))?;
+            // An empty chunk ends the body. An agent that refuses stops reading, and its answer says why.
+            if upload.say(&piece).is_err() || piece.is_empty() {
+                return self.read_document(self.answer(upload.0, asked)?, "PUT", path, asked);
+            }
+        }
+    }
+
+    fn read_document<T: DeserializeOwned>(
+        &self,
+        mut answer: Streaming,
+        method: &str,
+        path: &str,
+        asked: Asked,
+    ) -> Result<T, Failure> {
         let mut text = Vec::new();
         answer.by_ref().take(MAX_BODY).read_to_end(&mut text).map_err(|e| self.broken(&e, asked))?;
         serde_json::from_slice(&text).map_err(|e| {

@@ -4,6 +4,8 @@
 //! specification has `name:tag@digest` as its image, which agents of every version pull, and the reference as written in
 //! the label [`WRITTEN_LABEL`].
 
+pub mod stored;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -53,6 +55,13 @@ impl<'a> Reference<'a> {
     fn tagged(&self) -> String {
         format!("{}:{}", self.repository, self.tag.unwrap_or("latest"))
     }
+}
+
+/// A repository's name without the parts that Docker leaves out and Podman writes.
+#[must_use]
+pub fn short_name(repository: &str) -> &str {
+    let name = repository.strip_prefix("docker.io/").unwrap_or(repository);
+    name.strip_prefix("library/").unwrap_or(name)
 }
 
 /// When a deploy asks the registry for a tag's digest: `pull_policy`. `never` is part of the specification.
@@ -228,7 +237,8 @@ fn unpinned(spec: &ServiceSpec) -> Option<&str> {
 /// The image of a container as its file names it.
 #[must_use]
 pub fn as_written<'a>(spec: &'a ServiceSpec, image: &'a Image) -> &'a str {
-    spec.labels.get(WRITTEN_LABEL).unwrap_or(&image.image)
+    let stored_name = || Some(stored::split(&image.image)?.0);
+    spec.labels.get(WRITTEN_LABEL).map(String::as_str).or_else(stored_name).unwrap_or(&image.image)
 }
 
 /// The digest of a specification's image, if it has one.

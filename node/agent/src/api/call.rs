@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dunlin_core::contract::{AgentProblem, DeployOptions, Problem, Reply, Request};
 use dunlin_core::images::Pinning;
+use dunlin_core::images::stored::StoreFacts;
 use dunlin_core::query::ask::Change;
 use dunlin_core::query::trust::{AdmittedRow, Rostered};
 use dunlin_core::storage::{Cluster, Decided};
@@ -153,6 +154,8 @@ pub(crate) enum Call {
     Pinning(StackName, oneshot::Sender<Pinning>),
     /// The images that revisions name.
     ImagesInUse(oneshot::Sender<BTreeSet<String>>),
+    /// What the image store needs to know of the cluster.
+    StoreFacts(oneshot::Sender<StoreFacts>),
     /// What goes wrong here.
     Doctor(oneshot::Sender<Examined>),
     /// A new authority shall be made.
@@ -267,6 +270,10 @@ impl Door {
 
     pub(crate) async fn images_in_use(&self) -> Result<BTreeSet<String>, Problem> {
         self.ask(Call::ImagesInUse).await
+    }
+
+    pub(crate) async fn store_facts(&self) -> Result<StoreFacts, Problem> {
+        self.ask(Call::StoreFacts).await
     }
 
     pub(crate) async fn examine(&self) -> Result<Examined, Problem> {

@@ -8,6 +8,7 @@ mod deadline;
 mod deploy;
 mod exec;
 pub(crate) mod exec_events;
+mod images;
 mod network;
 mod one_service;
 mod openapi;

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::call::Listing;
 use super::session::ExecBody;
-use super::table::{ID, ROUTES, Route};
-use super::types::{self, ErrorBody, EventRow, WrittenBody};
+use super::table::{ID, ImageRoute, ROUTES, Route};
+use super::types::{self, ErrorBody, EventRow, WrittenBody, image};
 use crate::dns;
 use crate::status::snapshot::Sight;
 
@@ -63,6 +63,14 @@ fn types_of(route: Route) -> (Option<Content>, Content) {
         Route::SetNetworkPool => answers::<WrittenBody>(),
         Route::List(Listing::Volumes) => answers::<Vec<query::VolumeRow>>(),
         Route::List(Listing::Metrics) => (None, Content::Text("text/plain")),
+        Route::Image(ImageRoute::List) => answers::<Vec<image::ImageRow>>(),
+        Route::Image(ImageRoute::Transfers) => answers::<Vec<image::TransferRow>>(),
+        Route::Image(ImageRoute::Check) => takes::<image::LocalImageBody, image::PushAdvice>(),
+        Route::Image(ImageRoute::Prepare) => takes::<image::LocalImageBody, image::MissingParts>(),
+        Route::Image(ImageRoute::Upload) => (Some(Content::Bytes("A tar archive as gzip")), of::<image::StoredLayer>()),
+        Route::Image(ImageRoute::Push) => takes::<image::PushBody, image::PushedImage>(),
+        Route::Image(ImageRoute::Remove) => takes::<image::RemoveImageBody, image::RemovedImages>(),
+        Route::Image(ImageRoute::Endpoint) => answers::<image::ImageEndpoint>(),
         Route::Doctor => answers::<Vec<types::CheckRow>>(),
         Route::ResolveName => answers::<dns::Explained>(),
         Route::Zone => (None, Content::Text("text/dns")),

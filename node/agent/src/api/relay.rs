@@ -28,6 +28,7 @@ use crate::api::call::Located;
 use crate::api::exec_events::Wanted;
 use crate::api::session::ExecBody;
 use crate::driver::{Drivers, LOOKUP};
+use crate::images;
 use crate::storage::survey;
 
 const FINE: u8 = 0;
@@ -63,6 +64,8 @@ enum Ask {
     Exec { by: String, command: ExecBody },
     /// The digest of an image, as JSON of an optional [`Resolved`].
     ResolveImage(Lookup),
+    /// A request of one image store to another.
+    Images(images::Request),
 }
 
 /// Round trips of one agent to the peers with which it has links, in microseconds.
@@ -155,7 +158,7 @@ async fn asked(net: &Net, node: NodeId, ask: &Ask) -> Result<(SendHalf, RecvHalf
     let (send, mut recv) = net.request(node, header).await.map_err(|e| unavailable(e.to_string()))?;
     let patience = match ask {
         Ask::RemoveVolume { .. } | Ask::Exec { .. } => WITH_ENGINE,
-        Ask::Logs { .. } | Ask::RoundTrips | Ask::Survey | Ask::ResolveImage(_) => PATIENCE,
+        Ask::Logs { .. } | Ask::RoundTrips | Ask::Survey | Ask::ResolveImage(_) | Ask::Images(_) => PATIENCE,
     };
     let verdict = tokio::time::timeout(patience, recv.read_u8()).await;
     let verdict = verdict.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -171,6 +174,15 @@ async fn asked(net: &Net, node: NodeId, ask: &Ask) -> Result<(SendHalf, RecvHalf
 /// Opens a stream on which another agent answers one inquiry.
 pub(crate) async fn open_survey(net: &Net, node: NodeId) -> Result<(SendHalf, RecvHalf), Problem> {
     asked(net, node, &Ask::Survey).await
+}
+
+/// Opens a stream on which another agent's image store answers one request.
+pub(crate) async fn open_images(
+    net: &Net,
+    node: NodeId,
+    request: images::Request,
+) -> Result<(SendHalf, RecvHalf), Problem> {
+    asked(net, node, &Ask::Images(request)).await
 }
 
 /// Removes a volume and its data from the node that has it.
@@ -276,8 +288,7 @@ pub(crate) fn serve(
     let ask: Result<Ask, _> = serde_json::from_slice(header);
     let wanted = match &ask {
         Ok(Ask::Exec { by, command }) => Wanted::new(command, Asker::new(by), peer),
-        Ok(Ask::Logs { .. } | Ask::RoundTrips | Ask::RemoveVolume { .. } | Ask::Survey | Ask::ResolveImage(_))
-        | Err(_) => None,
+        Ok(_) | Err(_) => None,
     };
     let trips = matches!(ask, Ok(Ask::RoundTrips)).then(|| write_trips(&own_trips(net))).unwrap_or_default();
     tokio::spawn(async move {
@@ -305,6 +316,10 @@ pub(crate) fn serve(
                 Ok(Ask::ResolveImage(lookup)) => {
                     send.write_u8(FINE).await?;
                     send.write_all(&serde_json::to_vec(&drivers.resolve_image(&lookup).await)?).await?;
+                }
+                Ok(Ask::Images(request)) => {
+                    send.write_u8(FINE).await?;
+                    drivers.image_store().map_err(io::Error::other)?.answer(&drivers, request, &mut send).await?;
                 }
                 Ok(Ask::Exec { command, .. }) => match drivers.exec(command).await {
                     Ok(running) => {

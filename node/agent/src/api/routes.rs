@@ -71,8 +71,7 @@ pub(super) async fn answer<B>(
     request: hyper::Request<B>,
 ) -> Result<Answer, Infallible>
 where
-    B: Body + Send + 'static,
-    B::Data: Send,
+    B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let (head, body) = request.into_parts();
@@ -86,6 +85,7 @@ where
         }
         match route {
             Route::List(listing) => list(&context, listing, &query).await,
+            Route::Image(route) => super::images::answer(&context, route, id, body).await,
             Route::Doctor => json(StatusCode::OK, &doctor(&context).await?),
             Route::ResolveName => resolve_name(&context, &query).await,
             Route::Zone => zone(&context).await,
@@ -377,7 +377,7 @@ pub(super) fn decode(text: &str) -> Option<String> {
     String::from_utf8(out).ok()
 }
 
-async fn collect<B>(body: B) -> Result<Vec<u8>, Problem>
+pub(super) async fn collect<B>(body: B) -> Result<Vec<u8>, Problem>
 where
     B: Body + Send + 'static,
     B::Data: Send,

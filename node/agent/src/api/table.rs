@@ -37,6 +37,20 @@ pub(super) enum Route {
     RemoveVolume,
     HouseVolume,
     SetNetworkPool,
+    Image(ImageRoute),
+}
+
+/// The routes of the image store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ImageRoute {
+    List,
+    Transfers,
+    Check,
+    Prepare,
+    Upload,
+    Push,
+    Remove,
+    Endpoint,
 }
 
 /// Where Prometheus looks; all else is under `/v1`.
@@ -62,6 +76,14 @@ pub(super) const ROUTES: &[(Method, &str, Route)] = &[
     (Method::POST, "/v1/exec", Route::Exec),
     (Method::GET, "/v1/explain", Route::Explain),
     (Method::GET, "/v1/flock", Route::List(Listing::Flock)),
+    (Method::GET, "/v1/images", Route::Image(ImageRoute::List)),
+    (Method::POST, "/v1/images", Route::Image(ImageRoute::Push)),
+    (Method::POST, "/v1/images/check", Route::Image(ImageRoute::Check)),
+    (Method::POST, "/v1/images/endpoint", Route::Image(ImageRoute::Endpoint)),
+    (Method::PUT, "/v1/images/layers/{id}", Route::Image(ImageRoute::Upload)),
+    (Method::POST, "/v1/images/prepare", Route::Image(ImageRoute::Prepare)),
+    (Method::POST, "/v1/images/remove", Route::Image(ImageRoute::Remove)),
+    (Method::GET, "/v1/images/transfers", Route::Image(ImageRoute::Transfers)),
     (Method::GET, "/v1/logs", Route::Logs),
     (Method::GET, "/v1/network", Route::List(Listing::Network)),
     (Method::POST, "/v1/network/pool", Route::SetNetworkPool),
@@ -103,6 +125,21 @@ fn routes_at(path: &str) -> impl Iterator<Item = (&'static Method, Route, &str)>
     })
 }
 
+impl ImageRoute {
+    const fn about(self) -> &'static str {
+        match self {
+            Self::List => "Images in the stores of the live nodes",
+            Self::Push => "Finish the push of an image, and have a second node copy it",
+            Self::Check => "Whether a deploy should push a local image; nothing changes",
+            Self::Endpoint => "Open the store's registry API, and tell its address and password",
+            Self::Upload => "Upload a layer as gzip; the id is its diff id",
+            Self::Prepare => "Begin a push: which parts of an image this node's store lacks",
+            Self::Remove => "Remove the images of a name that no revision needs",
+            Self::Transfers => "Replicas that wait for a stored image, and how far it is",
+        }
+    }
+}
+
 impl Route {
     /// The route of a request, and what stands for `{id}` in its path.
     pub(super) fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
@@ -132,6 +169,7 @@ impl Route {
             Self::List(Listing::Network) => "The service network: its pools, hosts and Compose networks",
             Self::SetNetworkPool => "Move the service network to another address range",
             Self::List(Listing::Metrics) => "Figures for Prometheus, as text",
+            Self::Image(route) => route.about(),
             Self::Doctor => "What goes wrong here, with verdicts and remedies",
             Self::ResolveName => "What stands at a DNS name, and which allocations are left out of it and why",
             Self::Zone => "All names as a zone file",
@@ -170,6 +208,8 @@ impl Route {
             Self::List(Listing::Metrics) | Self::OpenApi | Self::RoundTrips => &[],
             Self::List(Listing::Allocations) => &[("service", "string", false), AT_LEAST],
             Self::List(_) | Self::Doctor | Self::Zone | Self::Plan | Self::WhatIf => &[AT_LEAST],
+            Self::Image(ImageRoute::List | ImageRoute::Transfers) => &[AT_LEAST],
+            Self::Image(_) => &[],
             Self::ResolveName => &[("name", "string", true), AT_LEAST],
             Self::Events => &[("follow", "boolean", false), AT_LEAST],
             Self::Logs => &[

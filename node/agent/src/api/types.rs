@@ -4,6 +4,7 @@
 //! `GET /v1/openapi.json` is made.
 
 mod event;
+pub mod image;
 
 use std::collections::BTreeMap;
 

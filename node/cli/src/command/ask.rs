@@ -5,7 +5,7 @@ use dunlin_core::query::ask::Change;
 use serde_json::Value;
 
 use super::listing::{after, fetch, show};
-use super::{Done, deploy};
+use super::{Done, deploy, image};
 use crate::args::{Explain, Plan, Whatif};
 use crate::client::{Client, percent};
 use crate::failure::Failure;
@@ -56,6 +56,9 @@ pub(super) fn explain(client: &Client, args: &Explain) -> Done {
     let answer = fetch(client, &format!("explain?replica={}", percent(&args.replica)), &args.listing)?;
     show(&answer, &args.listing, |answer: Explained| {
         print_explained(&answer)?;
+        for transfer in image::fetch_transfers(client).iter().filter(|transfer| transfer.replica == answer.replica) {
+            render::print_line(&image::describe(transfer))?;
+        }
         super::last_lines::show_replica(client, answer.replica);
         Ok(())
     })

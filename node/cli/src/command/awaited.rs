@@ -10,7 +10,7 @@ use dunlin_gossip::model::{FailureAction, ServiceName};
 
 use super::listing::after;
 use super::output::patiently;
-use super::rollout;
+use super::{image, rollout};
 use crate::client::Client;
 use crate::failure::{Failure, Kind};
 use crate::render::table::cell;
@@ -18,7 +18,9 @@ use crate::rows::{RolloutRow, ServiceRow, StackRow};
 
 /// Pause between two looks while waiting.
 const LOOK: Duration = Duration::from_millis(50);
-/// The longest such pause, however long a look takes.
+/// Pause between two looks at the images on their way. Each asks other nodes.
+const LOOK_AT_IMAGES: Duration = Duration::from_secs(1);
+/// The longest pause between two looks, however long a look takes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// A deploy, or a new start, that is waited for.
@@ -77,6 +79,7 @@ impl Awaited {
     ) -> Result<(), Failure> {
         let show = std::io::stderr().is_terminal();
         let (mut shown, mut ready_at) = (String::new(), None);
+        let (mut images, mut images_at) = (Vec::new(), Instant::now());
         loop {
             let looked = Instant::now();
             let (open, monitor) = self.look(client, written)?;
@@ -87,7 +90,10 @@ impl Awaited {
                 eprintln!("all ready or complete after {:.2} s", started.elapsed().as_secs_f64());
                 return Ok(());
             }
-            let texts: Vec<&str> = open.iter().map(|open| open.text.as_str()).collect();
+            if (show && images_at.elapsed() >= LOOK_AT_IMAGES) || started.elapsed() > within {
+                (images, images_at) = (self.describe_transfers(client), Instant::now());
+            }
+            let texts: Vec<&str> = open.iter().map(|open| &open.text).chain(&images).map(String::as_str).collect();
             let line = if open.is_empty() { format!("{monitor:?} without a failure") } else { texts.join(", ") };
             // How long failures count is known before, and comes on top.
             if !open.is_empty() && started.elapsed() > within {
@@ -131,6 +137,14 @@ impl Awaited {
             longest = longest.max(*monitor);
         }
         Ok((open, longest))
+    }
+
+    /// How far the images are for which this stack's replicas wait.
+    fn describe_transfers(&self, client: &Client) -> Vec<String> {
+        let transfers = image::fetch_transfers(client);
+        let own =
+            transfers.iter().filter(|row| row.replica.split_once('/').is_some_and(|(stack, _)| stack == self.stack));
+        own.map(image::describe).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The commands that say why something is still open.

@@ -8,15 +8,16 @@ use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 
 use super::awaited::Awaited;
-use super::{Done, local_paths, project, secret, write};
+use super::{Done, image, local_paths, project, secret, write};
 use crate::args::{Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
 
 pub(super) fn run(client: &Client, args: &Deploy) -> Done {
-    let started = Instant::now();
-    let (stack, project) = read_project(&args.source)?;
+    let (stack, mut project) = read_project(&args.source)?;
     secret::require_values(&project)?;
+    image::push_local_images(client, &mut project)?;
+    let started = Instant::now();
     let awaited = args.wait.then(|| Awaited::new(&stack, &project));
     let mut body = build_body(stack.clone(), project, &args.source)?;
     body.waves = body.waves.filter(|_| !args.activate);

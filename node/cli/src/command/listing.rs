@@ -129,10 +129,21 @@ pub(super) fn ps(client: &Client, args: &Ps) -> Done {
         rows::retain(&mut document, |row: &AllocationRow| matches(&row.replica, what));
     }
     show(&document, &args.listing, |rows: Vec<AllocationRow>| {
-        print_allocations(&rows, args.what.as_deref())?;
+        print_allocations(&with_transfers(client, rows.clone()), args.what.as_deref())?;
         super::last_lines::show_allocations(client, rows);
         Ok(())
     })
+}
+
+/// Replaces the detail of each allocation that waits for a stored image by that image's progress.
+fn with_transfers(client: &Client, mut rows: Vec<AllocationRow>) -> Vec<AllocationRow> {
+    if rows.iter().any(|row| !row.ready || !row.detail.is_empty()) {
+        for transfer in super::image::fetch_transfers(client) {
+            let waiting = rows.iter_mut().filter(|row| row.replica == transfer.replica && row.node == transfer.node);
+            waiting.for_each(|row| row.detail = super::image::describe(&transfer));
+        }
+    }
+    rows
 }
 
 fn print_allocations(rows: &[AllocationRow], what: Option<&str>) -> Result<(), Failure> {

@@ -11,6 +11,7 @@ mod doctor;
 mod events;
 mod exec;
 mod hello;
+mod image;
 pub(crate) mod init;
 mod last_lines;
 mod listing;
@@ -73,6 +74,7 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Rollback(args) => rollout::rollback(&client, &args),
         Command::Rm(args) => write::rm(&client, &args),
         Command::Network(args) => network::run(&client, &args),
+        Command::Image(args) => image::run(&client, &args),
         Command::Volume(args) => volume::run(&client, &args),
         Command::Secret(args) => secret::run(&args),
         Command::Conflicts(args) => conflicts::run(&client, &args),

@@ -31,6 +31,28 @@ read::rows! {
         voter: bool,
     }
 
+    /// A row of `GET /v1/images`.
+    struct ImageRow from types::image::ImageRow {
+        name: String,
+        digest: String,
+        current: bool,
+        bytes: u64,
+        pushed_ms: u64,
+        nodes: Vec<String>,
+        services: Vec<String>,
+        in_use: bool,
+    }
+
+    /// A row of `GET /v1/images/transfers`.
+    struct TransferRow from types::image::TransferRow {
+        replica: String,
+        node: String,
+        image: String,
+        done_bytes: u64,
+        total_bytes: u64,
+        unpacking: bool,
+    }
+
     /// A row of `GET /v1/services`.
     struct ServiceRow from query::ServiceRow {
         service: String,

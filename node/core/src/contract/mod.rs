@@ -23,8 +23,8 @@ pub use event::{
 pub use input::{AtHand, Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{
-    AgentProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind, RequestProblem,
-    ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
+    AgentProblem, ImageProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind,
+    RequestProblem, ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
 };
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,

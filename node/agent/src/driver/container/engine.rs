@@ -12,6 +12,7 @@ mod patience;
 mod pulls;
 mod raw;
 mod restarts;
+mod stored;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -282,7 +283,7 @@ impl Engine {
         ];
         let labels = labels.into_iter().map(|(key, value)| (format!("{LABEL}{key}"), value));
         let mut body = ContainerCreateBody {
-            image: Some(image.image.clone()),
+            image: Some(self.local_name(&image.image)),
             cmd: image.command.clone(),
             entrypoint: image.entrypoint.clone(),
             working_dir: image.working_dir.clone(),

@@ -4,6 +4,7 @@
 //! one fits. Code that reacts to a problem matches on the variant or its kind and never on the text.
 
 mod agent;
+mod image;
 mod network;
 mod node;
 mod request;
@@ -20,6 +21,7 @@ use core::fmt;
 use super::Reply;
 
 pub use agent::AgentProblem;
+pub use image::ImageProblem;
 pub use network::NetworkProblem;
 pub use node::NodeProblem;
 pub use request::RequestProblem;
@@ -92,6 +94,8 @@ problem_subjects! {
     Volume(VolumeProblem),
     /// The service network.
     Network(NetworkProblem),
+    /// An image in the nodes' stores.
+    Image(ImageProblem),
 }
 
 impl Problem {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
-use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved};
+use dunlin_core::images::stored::StoredImage;
+use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved, short_name};
 use tokio::time::timeout;
 
 use super::{Engine, call, text};
@@ -67,12 +68,6 @@ async fn resolve(docker: &Docker, Lookup { image, local }: &Lookup) -> Result<Re
     found.descriptor.digest.map(Resolved::Digest).ok_or_else(|| "the answer has no digest".to_owned())
 }
 
-/// A repository's name without the parts that Docker leaves out and Podman writes.
-fn short_name(repository: &str) -> &str {
-    let name = repository.strip_prefix("docker.io/").unwrap_or(repository);
-    name.strip_prefix("library/").unwrap_or(name)
-}
-
 /// A reference for messages: 64 digits of a digest would push the rest out of a refusal.
 pub(super) fn abbreviate(image: &str) -> &str {
     let digits = image.find('@').and_then(|_| image.rfind(':')).map(|colon| colon + 1 + SHORT_DIGEST);
@@ -87,7 +82,7 @@ impl Engine {
     }
 
     /// The tag that keeps an image; none if its reference has no digest.
-    fn keeping_tag(&self, image: &str) -> Option<String> {
+    pub(super) fn keeping_tag(&self, image: &str) -> Option<String> {
         let Reference { tag, digest, .. } = Reference::parse(image);
         let (_, digits) = digest?.split_once(':')?;
         let tag = tag.unwrap_or("sha");
@@ -96,7 +91,8 @@ impl Engine {
 
     /// Tags an image that this node has by its digest. A failure only costs a pull later.
     pub(super) async fn keep_image(&self, image: &str) {
-        if let Some(tag) = self.keeping_tag(image) {
+        // A stored image has no other name in the engine than this tag.
+        if let Some(tag) = self.keeping_tag(image).filter(|_| StoredImage::parse(image).is_none()) {
             self.tag_image(image, &tag).await;
         }
     }

@@ -2,25 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, StartFailure};
+use dunlin_core::images::stored::StoredImage;
 use futures_util::StreamExt;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::digests::abbreviate;
-use super::{Engine, call, reference, status, text, unanswered};
+use super::{Engine, call, reference, status, stored, text, unanswered};
+use crate::images::ImageStore;
 
 /// How long a start waits for a missing image: less than the core waits for the answer to a start (5 minutes), so that
 /// the reason told is ours.
 const PATIENCE: Duration = Duration::from_secs(240);
 /// An engine that has said nothing of an image for so long does not bring it. A guess: while it unpacks a large layer
 /// it may be silent for minutes.
-const SILENT: Duration = Duration::from_secs(600);
+pub(super) const SILENT: Duration = Duration::from_secs(600);
 /// Images that are fetched at a time; more only share the line.
 const MAX_AT_ONCE: usize = 3;
 /// Images that are fetched or wait for their turn.
@@ -34,11 +36,13 @@ type End = Option<Result<(), String>>;
 pub(super) struct Pulls {
     turns: Arc<Semaphore>,
     coming: Mutex<BTreeMap<String, watch::Receiver<End>>>,
+    /// The source of the images that no registry has.
+    pub(super) store: OnceLock<Arc<ImageStore>>,
 }
 
 impl Pulls {
     pub(super) fn new() -> Self {
-        Self { turns: Arc::new(Semaphore::new(MAX_AT_ONCE)), coming: Mutex::default() }
+        Self { turns: Arc::new(Semaphore::new(MAX_AT_ONCE)), coming: Mutex::default(), store: OnceLock::new() }
     }
 
     /// Waits until an image has come, or why it has not. It is brought by `fetch`, unless it is on its way already.
@@ -96,6 +100,9 @@ impl Pulls {
 impl Engine {
     /// Waits for an image from its registry. May be dropped at any time: the image comes all the same.
     pub(in crate::driver) async fn pull(&self, image: &str, may_pull: bool) -> Result<(), StartFailure> {
+        if let Some(stored) = StoredImage::parse(image) {
+            return self.install(stored, self.local_name(image)).await;
+        }
         if !may_pull {
             let text = format!("image {image} is not on this node, and its pull_policy forbids a pull: docker load it");
             return Err(StartFailure::Other(text));
@@ -128,10 +135,22 @@ impl Engine {
         Err(StartFailure::Other(format!("image {} {why}", abbreviate(image))))
     }
 
+    /// Waits for an image from the nodes' stores. May be dropped at any time: the image comes all the same.
+    async fn install(&self, image: StoredImage, local_name: String) -> Result<(), StartFailure> {
+        let store = self.image_store().map_err(|problem| StartFailure::Other(problem.to_string()))?;
+        let install = stored::install(store, self.client()?, image.clone(), local_name.clone());
+        let why = match timeout(PATIENCE, self.pulls.bring(&local_name, install)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(why)) => format!("did not reach this node: {why}"),
+            Err(_) => "is still on its way to this node, which tries again later".to_owned(),
+        };
+        Err(StartFailure::Other(format!("image {} {why}", image.name)))
+    }
+
     /// How far an image is for which something waits that runs. If this node lacks it, it is on its way from here on.
     pub(in crate::driver) async fn fetch(&self, image: &str, may_pull: bool) -> FetchOutcome {
         let fetched = async {
-            let looked = call(self.client()?.inspect_image(&reference(image))).await;
+            let looked = call(self.client()?.inspect_image(&reference(&self.local_name(image)))).await;
             match looked {
                 // An engine may say more of it than can be read here.
                 Ok(_) | Err(Error::JsonDataError { .. }) => {

@@ -1,0 +1,196 @@
+//! The routes under `/v1/images`.
+//!
+//! A push has three steps: `prepare` says which layers this node lacks, the client uploads those, and `POST /v1/images`
+//! writes the manifest and has a peer keep a copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::images::stored::{Presence, StoreFacts, StoredImage, store_name};
+use dunlin_gossip::id::NodeId;
+use dunlin_store::{Digest, Entry, Manifest, Password, Store, StoreError};
+use hyper::StatusCode;
+use hyper::body::Body;
+
+use super::Context;
+use super::routes::{Answer, collect, json, parse};
+use super::table::ImageRoute;
+use super::types::image::{
+    ImageEndpoint, ImageRow, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody,
+    RemovedImages, StoredLayer, TransferRow,
+};
+use crate::images::{ImageStore, Request, SURVEY, append_body, current, parse_digest};
+
+/// How long all nodes together get to delete an image.
+const REMOVAL: Duration = Duration::from_secs(30);
+
+pub(super) async fn answer<B>(context: &Context, route: ImageRoute, id: &str, body: B) -> Result<Answer, Problem>
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let (store, ok) = (context.drivers.image_store()?, StatusCode::OK);
+    match route {
+        ImageRoute::List => json(ok, &list(&store).await?),
+        ImageRoute::Transfers => json(ok, &list_transfers(&store).await?),
+        ImageRoute::Check => json(ok, &advise(context, &store, parse(&collect(body).await?)?).await?),
+        ImageRoute::Prepare => json(ok, &prepare(&store, parse(&collect(body).await?)?).await?),
+        ImageRoute::Upload => {
+            let diff_id = parse_digest(id)?;
+            let writer = append_body(store.on_disk(|disk| disk.create_blob(0)).await?, body).await?;
+            let stored = store.on_disk(move |disk| {
+                let layer = writer.commit(None)?;
+                disk.set_alias(&diff_id, &layer.digest)?;
+                Ok(StoredLayer { digest: layer.digest.to_string(), bytes: layer.size })
+            });
+            json(ok, &stored.await?)
+        }
+        ImageRoute::Push => json(ok, &push(&store, parse(&collect(body).await?)?).await?),
+        ImageRoute::Remove => json(ok, &remove(context, &store, parse(&collect(body).await?)?).await?),
+        ImageRoute::Endpoint => {
+            let endpoint = store.endpoint().await?;
+            let (username, password) = (Password::USER.to_owned(), endpoint.password.reveal().to_owned());
+            json(ok, &ImageEndpoint { address: endpoint.address.to_string(), username, password })
+        }
+    }
+}
+
+fn name_of(facts: &StoreFacts, node: NodeId) -> String {
+    facts.members.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
+}
+
+fn is_in_use(facts: &StoreFacts, entry: &Entry) -> bool {
+    facts.in_use.contains(&StoredImage { name: entry.name.clone(), digest: entry.digest.to_string() })
+}
+
+async fn list(store: &ImageStore) -> Result<Vec<ImageRow>, Problem> {
+    let facts = store.facts().await?;
+    let inventories = store.inventories(facts.members.keys().copied().collect()).await;
+    let newest = current(inventories.values().flat_map(|inventory| &inventory.images));
+    let mut rows = BTreeMap::new();
+    for (node, inventory) in &inventories {
+        for entry in &inventory.images {
+            let row = rows.entry((&entry.name, &entry.digest)).or_insert_with(|| ImageRow {
+                name: entry.name.clone(),
+                digest: entry.digest.to_string(),
+                current: newest.get(entry.name.as_str()).is_some_and(|newest| newest.digest == entry.digest),
+                bytes: entry.bytes,
+                architecture: entry.architecture.clone(),
+                pushed_ms: 0,
+                nodes: Vec::new(),
+                services: facts.services.get(entry.digest.as_str()).cloned().unwrap_or_default(),
+                in_use: is_in_use(&facts, entry),
+            });
+            row.pushed_ms = row.pushed_ms.max(entry.pushed_ms);
+            row.nodes.push(name_of(&facts, *node));
+        }
+    }
+    let mut rows: Vec<ImageRow> = rows.into_values().collect();
+    rows.iter_mut().for_each(|row| row.nodes.sort());
+    rows.sort_by(|a, b| a.name.cmp(&b.name).then(b.pushed_ms.cmp(&a.pushed_ms)));
+    Ok(rows)
+}
+
+/// Asks only the nodes on which a replica may wait, so a cluster at rest sends nothing.
+async fn list_transfers(store: &ImageStore) -> Result<Vec<TransferRow>, Problem> {
+    let facts = store.facts().await?;
+    let is_live = |node: &NodeId| facts.members.contains_key(node);
+    let nodes: BTreeSet<NodeId> = facts.waiting.iter().map(|waiting| waiting.node).filter(is_live).collect();
+    let inventories = store.inventories(nodes.into_iter().collect()).await;
+    let rows = facts.waiting.iter().filter_map(|waiting| {
+        let (inventory, digest) = (inventories.get(&waiting.node)?, Digest::parse(&waiting.image.digest)?);
+        let progress = inventory.transfers.get(&digest)?;
+        let whole = inventory.images.iter().find(|entry| entry.digest == digest).map(|entry| entry.bytes);
+        Some(TransferRow {
+            replica: waiting.replica.clone(),
+            node: name_of(&facts, waiting.node),
+            image: waiting.image.name.clone(),
+            done_bytes: whole.unwrap_or(progress.done_bytes),
+            total_bytes: whole.unwrap_or(progress.total_bytes),
+            unpacking: whole.is_some(),
+        })
+    });
+    Ok(rows.collect())
+}
+
+async fn advise(context: &Context, store: &ImageStore, image: LocalImageBody) -> Result<PushAdvice, Problem> {
+    let (facts, request) = (store.facts().await?, Request::Presence { image: image.name.clone() });
+    let mut answers: BTreeMap<NodeId, Option<Presence>> =
+        store.ask_all(facts.members.keys().copied().collect(), &request, SURVEY).await;
+    answers.insert(context.me, store.presence(&context.drivers, &image.name).await);
+    let answers = answers.into_iter().filter_map(|(node, answer)| Some((node, answer?))).collect();
+    Ok(PushAdvice { push: facts.should_push(&image.architecture, &answers) })
+}
+
+/// The image's id and the diff ids of its layers.
+fn parse_ids(image: &LocalImageBody) -> Result<(Digest, Vec<Digest>), ImageProblem> {
+    Ok((parse_digest(&image.id)?, image.diff_ids.iter().map(|id| parse_digest(id)).collect::<Result<_, _>>()?))
+}
+
+/// The manifest's digest, if an earlier push of the image with this id is whole in the store.
+fn find_pushed(disk: &Store, id: &Digest) -> Option<Digest> {
+    disk.resolve_alias(id).map(|found| found.digest).filter(|found| disk.entries().iter().any(|e| e.digest == *found))
+}
+
+async fn prepare(store: &ImageStore, image: LocalImageBody) -> Result<MissingParts, Problem> {
+    store.facts().await?.check_architecture(&store_name(&image.name)?, &image.architecture)?;
+    let (id, diff_ids) = parse_ids(&image)?;
+    let missing = store.on_disk(move |disk| {
+        if find_pushed(disk, &id).is_some() {
+            return Ok(MissingParts { layers: Vec::new(), config: false });
+        }
+        disk.check_space(0)?;
+        let layers = diff_ids.iter().filter(|id| disk.resolve_alias(id).is_none()).map(ToString::to_string);
+        Ok(MissingParts { layers: layers.collect(), config: true })
+    });
+    Ok(missing.await?)
+}
+
+async fn push(store: &ImageStore, PushBody { image, config }: PushBody) -> Result<PushedImage, Problem> {
+    let (name, (id, diff_ids)) = (store_name(&image.name)?, parse_ids(&image)?);
+    let manifest = store.on_disk(move |disk| {
+        let Some(config) = config else { return find_pushed(disk, &id).ok_or(StoreError::MissingBlob(id)) };
+        let layers = diff_ids.into_iter().map(|id| disk.resolve_alias(&id).ok_or(StoreError::MissingBlob(id)));
+        let layers = layers.collect::<Result<Vec<_>, _>>()?;
+        let manifest = disk.put(&Manifest::write(&disk.put(config.as_bytes())?, &layers))?.digest;
+        disk.set_alias(&id, &manifest).map(|()| manifest)
+    });
+    let digest = manifest.await?;
+    let copy = store.publish(&name, &digest).await?;
+    let reference = StoredImage { name, digest: digest.to_string() }.to_string();
+    Ok(PushedImage { reference, copy_on: copy.clone().and_then(Result::ok), warning: copy.and_then(Result::err) })
+}
+
+async fn remove(context: &Context, store: &ImageStore, body: RemoveImageBody) -> Result<RemovedImages, Problem> {
+    let (name, facts) = (store_name(&body.name)?, store.facts().await?);
+    let (mut removed, mut kept, mut holders) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for (node, inventory) in store.inventories(facts.members.keys().copied().collect()).await {
+        for entry in inventory.images.into_iter().filter(|entry| entry.name == name) {
+            if is_in_use(&facts, &entry) {
+                kept.insert(entry.digest);
+            } else {
+                removed.insert(entry.digest);
+                holders.insert(node);
+            }
+        }
+    }
+    if removed.is_empty() {
+        return Err(
+            if kept.is_empty() { ImageProblem::NoSuchImage { name } } else { ImageProblem::InUse { name } }.into()
+        );
+    }
+    let images: Vec<_> = removed.iter().map(|digest| (name.clone(), digest.clone())).collect();
+    let request = Request::Remove { images: images.clone() };
+    let mut freed: BTreeMap<_, Option<u64>> = store.ask_all(holders.iter().copied().collect(), &request, REMOVAL).await;
+    freed.insert(context.me, store.remove(images).await);
+    let failed = holders.into_iter().filter(|node| freed.get(node).is_none_or(Option::is_none));
+    let texts = |digests: BTreeSet<Digest>| digests.iter().map(ToString::to_string).collect();
+    Ok(RemovedImages {
+        failed_on: failed.map(|node| name_of(&facts, node)).collect(),
+        freed_bytes: freed.values().flatten().sum(),
+        removed: texts(removed),
+        kept: texts(kept),
+    })
+}

@@ -1,0 +1,133 @@
+//! The bodies and answers of the routes under `/v1/images`.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// One row of `GET /v1/images`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ImageRow {
+    /// `repository:tag`.
+    pub name: String,
+    /// The digest of its manifest or index.
+    pub digest: String,
+    /// True if a deploy of the name gets this image: it was pushed last.
+    pub current: bool,
+    /// Its compressed size. Images that share a layer each count it.
+    pub bytes: u64,
+    /// The processor that it is for; null for an index.
+    pub architecture: Option<String>,
+    /// When it was pushed, in milliseconds since 1970; 0 if no live node knows.
+    pub pushed_ms: u64,
+    /// The live nodes whose stores have it.
+    pub nodes: Vec<String>,
+    /// The services whose revision in force names it.
+    pub services: Vec<String>,
+    /// True if a revision names it that runs, or that a rollback can return to.
+    pub in_use: bool,
+}
+
+/// One row of `GET /v1/images/transfers`: a replica that waits for a stored image.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TransferRow {
+    /// `stack/service.slot`.
+    pub replica: String,
+    /// The node that is getting the image.
+    pub node: String,
+    /// The image's name.
+    pub image: String,
+    /// The bytes that the node's store has.
+    pub done_bytes: u64,
+    /// The image's size; 0 until the node has its manifest.
+    pub total_bytes: u64,
+    /// True if the store has all of it, and the engine is unpacking it.
+    pub unpacking: bool,
+}
+
+/// The body of `POST /v1/images/check` and `POST /v1/images/prepare`: an image in the caller's engine.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LocalImageBody {
+    /// Its name.
+    pub name: String,
+    /// The id that the engine gives it.
+    pub id: String,
+    /// The processor that it is for, such as `amd64`.
+    pub architecture: String,
+    /// The digests of its uncompressed layers, the lowest first.
+    pub diff_ids: Vec<String>,
+}
+
+/// The answer of `POST /v1/images/check`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PushAdvice {
+    /// True if a deploy should push the image.
+    pub push: bool,
+}
+
+/// The answer of `POST /v1/images/prepare`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MissingParts {
+    /// The diff ids of the layers to upload.
+    pub layers: Vec<String>,
+    /// True if `POST /v1/images` needs the configuration.
+    pub config: bool,
+}
+
+/// The answer of `PUT /v1/images/layers/{id}`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct StoredLayer {
+    /// The digest of the compressed layer.
+    pub digest: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// The body of `POST /v1/images`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PushBody {
+    /// The image, whose layers are uploaded.
+    pub image: LocalImageBody,
+    /// Its configuration exactly as the engine has it; null if the store has the image already.
+    pub config: Option<String>,
+}
+
+/// The answer of `POST /v1/images`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct PushedImage {
+    /// What a specification writes as its image.
+    pub reference: String,
+    /// The other node that keeps a copy.
+    pub copy_on: Option<String>,
+    /// Why no other node keeps a copy, if there are other nodes.
+    pub warning: Option<String>,
+}
+
+/// The body of `POST /v1/images/remove`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemoveImageBody {
+    /// `NAME[:TAG]`.
+    pub name: String,
+}
+
+/// The answer of `POST /v1/images/remove`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedImages {
+    /// The digests that were removed.
+    pub removed: Vec<String>,
+    /// The digests of that name that stay, since revisions name them.
+    pub kept: Vec<String>,
+    /// The bytes freed on all nodes together.
+    pub freed_bytes: u64,
+    /// The nodes that have such an image and did not remove it.
+    pub failed_on: Vec<String>,
+}
+
+/// The answer of `POST /v1/images/endpoint`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ImageEndpoint {
+    /// `127.0.0.1:PORT`, where the store speaks the OCI distribution API without TLS.
+    pub address: String,
+    /// The user name.
+    pub username: String,
+    /// The password. It and the port are new after each start of the agent.
+    pub password: String,
+}

@@ -1,0 +1,124 @@
+//! Gets images from this node's store into the engine.
+//!
+//! The engine pulls by digest from the store's loopback port, and so skips the layers that it has. The image then gets
+//! its keeping tag, by which containers are created. An engine that cannot reach the port gets a whole archive.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bollard::Docker;
+use bollard::auth::DockerCredentials;
+use bollard::errors::Error;
+use bollard::query_parameters::{
+    CreateImageOptionsBuilder, ImportImageOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
+};
+use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::images::Reference;
+use dunlin_core::images::stored::StoredImage;
+use dunlin_store::{Digest, Password, archive};
+use futures_util::{Stream, StreamExt as _};
+use tokio::time::timeout;
+
+use super::pulls::SILENT;
+use super::{Engine, call, reference, status, text};
+use crate::driver::Drivers;
+use crate::host;
+use crate::images::{ImageStore, parse_digest, read_pieces};
+
+/// Gives each pull a repository of its own, whose reference it can remove without disturbing another pull.
+static PULLS: AtomicU64 = AtomicU64::new(0);
+
+impl Drivers {
+    /// Gives the drivers the node's image store. Call it before the first command.
+    pub(crate) fn set_image_store(&self, store: Arc<ImageStore>) {
+        self.shared.engine.pulls.store.get_or_init(|| store);
+    }
+
+    pub(crate) fn image_store(&self) -> Result<Arc<ImageStore>, Problem> {
+        self.shared.engine.image_store()
+    }
+
+    /// True if the engine has an image under this name. None if no engine says.
+    pub(crate) async fn has_image(&self, image: &str) -> Option<bool> {
+        match call(self.shared.engine.client().ok()?.inspect_image(&reference(image))).await {
+            Ok(_) | Err(Error::JsonDataError { .. }) => Some(true),
+            Err(error) => (status(&error) == Some(404)).then_some(false),
+        }
+    }
+}
+
+impl Engine {
+    pub(super) fn image_store(&self) -> Result<Arc<ImageStore>, Problem> {
+        let absent = || ImageProblem::StoreFailed { error: "these drivers have no store".to_owned() }.into();
+        self.pulls.store.get().cloned().ok_or_else(absent)
+    }
+
+    /// The name under which the engine has the image of a specification.
+    pub(super) fn local_name(&self, image: &str) -> String {
+        match StoredImage::parse(image).and_then(|_| self.keeping_tag(image)) {
+            Some(tag) => format!("{}:{tag}", Reference::parse(image).repository),
+            None => image.to_owned(),
+        }
+    }
+}
+
+/// Fetches an image from peers if the store lacks it, and gives it to the engine under `local_name`.
+pub(super) async fn install(
+    store: Arc<ImageStore>,
+    docker: Docker,
+    image: StoredImage,
+    local_name: String,
+) -> Result<(), String> {
+    let digest = parse_digest(&image.digest).map_err(|problem| Problem::from(problem).to_string())?;
+    let _shown_as_on_its_way = store.track(&digest);
+    let fetch = || async { store.fetch(&image.name, &digest, 0).await.map_err(|problem| problem.to_string()) };
+    let offered = host::platform().arch;
+    if let Some(built_for) = fetch().await?.architecture.filter(|built_for| *built_for != offered) {
+        let problem = ImageProblem::WrongArchitecture { name: image.name.clone(), built_for, offered };
+        return Err(Problem::from(problem).to_string());
+    }
+    let Err(why) = pull(&store, &docker, &digest, &local_name).await else { return Ok(()) };
+    if store.drop_if_damaged(&digest).await {
+        fetch().await?;
+    }
+    tracing::info!(image = image.name, why, "the engine did not pull from the store, so it gets a whole archive");
+    let written = store.on_disk(move |disk| archive::write(disk, &digest, &offered, &local_name)).await;
+    let pieces = read_pieces(written.map_err(|problem| Problem::from(problem).to_string())?);
+    let options = ImportImageOptionsBuilder::default().quiet(false).build();
+    await_end(docker.import_image(options, bollard::body_try_stream(pieces), None)).await
+}
+
+async fn pull(store: &Arc<ImageStore>, docker: &Docker, digest: &Digest, local_name: &str) -> Result<(), String> {
+    let endpoint = store.endpoint().await.map_err(|problem| problem.to_string())?;
+    let source = format!("{}/pull-{}@{digest}", endpoint.address, PULLS.fetch_add(1, Ordering::Relaxed));
+    let credentials = DockerCredentials {
+        username: Some(Password::USER.to_owned()),
+        password: Some(endpoint.password.reveal().to_owned()),
+        serveraddress: Some(endpoint.address.to_string()),
+        ..DockerCredentials::default()
+    };
+    let options = CreateImageOptionsBuilder::default().from_image(&source).build();
+    await_end(docker.create_image(Some(options), None, Some(credentials))).await?;
+    let Reference { repository, tag, .. } = Reference::parse(local_name);
+    let options = TagImageOptionsBuilder::default().repo(repository).tag(tag.unwrap_or_default()).build();
+    call(docker.tag_image(&source, Some(options))).await.map_err(|error| text(&error))?;
+    // The engine deletes an image only with its last reference.
+    if let Err(error) = call(docker.remove_image(&source, None::<RemoveImageOptions>, None)).await {
+        tracing::debug!(source, %error, "an image keeps the reference by which it was pulled");
+    }
+    Ok(())
+}
+
+/// Reads the engine's progress reports to their end.
+async fn await_end<T>(reports: impl Stream<Item = Result<T, Error>>) -> Result<(), String> {
+    let mut reports = pin!(reports);
+    loop {
+        match timeout(SILENT, reports.next()).await {
+            Ok(Some(Ok(_))) => {}
+            Ok(Some(Err(error))) => return Err(text(&error)),
+            Ok(None) => return Ok(()),
+            Err(_) => return Err(format!("the container engine has said nothing for {SILENT:?}")),
+        }
+    }
+}

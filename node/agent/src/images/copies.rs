@@ -1,0 +1,128 @@
+//! Keeps a second copy of each stored image that a service needs, and deletes images that nobody has used for long.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::images::stored::{StoreFacts, StoredImage};
+use dunlin_gossip::id::NodeId;
+use dunlin_store::{Digest, Entry};
+use tokio::time::{Instant, sleep};
+
+use super::peers::Request;
+use super::store::{ImageStore, current};
+use crate::host::clock;
+
+/// How often a node with stored images looks for changes of the live nodes and of the images in use.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// How long a node trusts that a peer still has its copy.
+const RECHECK_AFTER: Duration = Duration::from_secs(300);
+/// How long a node waits after no peer took a copy.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
+
+/// The last attempt to have an image copied.
+struct Copied {
+    /// The peers up to the one that took it, or all of them. If the order begins otherwise now, it is tried again.
+    asked: Vec<NodeId>,
+    has_copy: bool,
+    next: Instant,
+}
+
+impl ImageStore {
+    /// Makes an image whose blobs are here the current one of its name, and has a peer keep a copy.
+    /// Returns that peer's name, or why no peer took it; none in a cluster of one node.
+    pub(crate) async fn publish(&self, name: &str, digest: &Digest) -> Result<Option<Result<String, String>>, Problem> {
+        let facts = self.facts().await?;
+        let inventories = self.inventories(facts.members.keys().copied().collect()).await;
+        // The clock of the node that pushed last may be ahead of this one.
+        let last = current(inventories.values().flat_map(|inventory| &inventory.images)).get(name).map(|e| e.pushed_ms);
+        let entry = self.add(name, digest, clock::wall().0.max(last.unwrap_or(0).saturating_add(1))).await?;
+        let peers = facts.peers_in_order(self.me, digest.as_str());
+        if peers.is_empty() {
+            return Ok(None);
+        }
+        let name_of = |node: NodeId| facts.members.get(&node).map(|member| member.name.clone()).unwrap_or_default();
+        Ok(Some(self.copy_to_first(&peers, &entry).await.map(name_of)))
+    }
+
+    /// The entry that was pushed last under each name, on any live node.
+    pub(crate) async fn current_entries(&self) -> Result<BTreeMap<String, Entry>, Problem> {
+        let inventories = self.inventories(self.facts().await?.members.into_keys().collect()).await;
+        let entries = current(inventories.values().flat_map(|inventory| &inventory.images));
+        Ok(entries.into_iter().map(|(name, entry)| (name.to_owned(), entry.clone())).collect())
+    }
+
+    /// Gets the current image of a name into this node's store.
+    pub(super) async fn fetch_current(&self, name: &str) -> Result<Entry, Problem> {
+        let entry = self.current_entries().await?.remove(name);
+        let entry = entry.ok_or_else(|| ImageProblem::NoSuchImage { name: name.to_owned() })?;
+        self.fetch(name, &entry.digest, entry.pushed_ms).await
+    }
+
+    /// Asks peers in turn until one has a copy. Returns that one, or the last refusal.
+    async fn copy_to_first(&self, peers: &[NodeId], entry: &Entry) -> Result<NodeId, String> {
+        let request =
+            Request::Keep { name: entry.name.clone(), digest: entry.digest.clone(), pushed_ms: entry.pushed_ms };
+        let mut refusal = String::new();
+        for peer in peers {
+            refusal = match self.ask::<Option<String>>(*peer, request.clone()).await {
+                Ok((None, _)) => return Ok(*peer),
+                Ok((Some(why), _)) => why,
+                Err(error) => error.to_string(),
+            };
+        }
+        Err(refusal)
+    }
+
+    async fn keep_copies(&self, facts: &StoreFacts, copied: &mut BTreeMap<StoredImage, Copied>) {
+        copied.retain(|image, _| facts.in_use.contains(image));
+        for entry in self.disk.entries() {
+            let image = StoredImage { name: entry.name.clone(), digest: entry.digest.to_string() };
+            if !facts.in_use.contains(&image) {
+                continue;
+            }
+            let mut peers = facts.peers_in_order(self.me, &image.digest);
+            let holds = |last: &Copied| {
+                Instant::now() < last.next
+                    && if last.has_copy { peers.starts_with(&last.asked) } else { peers == last.asked }
+            };
+            if peers.is_empty() || copied.get(&image).is_some_and(holds) {
+                continue;
+            }
+            let taken = self.copy_to_first(&peers, &entry).await;
+            match &taken {
+                Ok(keeper) => peers.truncate(peers.iter().take_while(|peer| *peer != keeper).count() + 1),
+                Err(why) => tracing::warn!(image = image.name, why, "no other node keeps a copy of an image"),
+            }
+            let next = Instant::now() + if taken.is_ok() { RECHECK_AFTER } else { RETRY_AFTER };
+            copied.insert(image, Copied { asked: peers, has_copy: taken.is_ok(), next });
+        }
+    }
+
+    async fn sweep(&self, facts: &StoreFacts) {
+        let in_use: BTreeSet<Digest> = facts.in_use.iter().filter_map(|image| Digest::parse(&image.digest)).collect();
+        if let Err(problem) = self.on_disk(move |disk| disk.sweep(&in_use, clock::wall().0)).await {
+            tracing::warn!(why = %Problem::from(problem), "unused images were not deleted");
+        }
+    }
+}
+
+/// Tends the store for as long as the agent runs.
+pub(super) async fn maintain(store: Arc<ImageStore>) {
+    let (mut copied, mut next_sweep) = (BTreeMap::new(), Instant::now() + SWEEP_EVERY);
+    loop {
+        sleep(LOOK_EVERY).await;
+        let is_sweep_due = Instant::now() >= next_sweep;
+        if !is_sweep_due && store.disk.entries().is_empty() {
+            continue;
+        }
+        let Ok(facts) = store.facts().await else { return };
+        if is_sweep_due {
+            store.sweep(&facts).await;
+            next_sweep = Instant::now() + SWEEP_EVERY;
+        }
+        store.keep_copies(&facts, &mut copied).await;
+    }
+}

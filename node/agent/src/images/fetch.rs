@@ -1,0 +1,312 @@
+//! Moves blobs between nodes.
+//!
+//! A node sends a large blob to [`MAX_RECEIVERS`] peers at a time, and passes a blob on while it is still arriving.
+//! Peers that are turned away ask the next node. So the nodes that want a blob form a tree, and no node serves them all.
+//! Each node checks the digest itself before it stores the blob.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_gossip::id::NodeId;
+use dunlin_net::SendHalf;
+use dunlin_store::{Descriptor, Digest, Entry, MAX_MANIFEST, StoreError};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+use super::peers::{Request, SURVEY, send_line};
+use super::store::{ImageStore, PIECE, STALL, append, blocking, lock, to_problem};
+
+/// Peers to which a node sends one large blob at a time.
+const MAX_RECEIVERS: usize = 2;
+/// A blob up to this size goes to any number of peers at a time.
+const SMALL_BLOB: u64 = 256 << 10;
+/// Blobs that a node receives at a time. This bounds its memory.
+const MAX_INCOMING: usize = 8;
+/// The pause after all peers that have a blob were busy.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// A peer's answer to a request for a blob.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Offer {
+    /// This many bytes follow.
+    Size(u64),
+    /// The peer has the blob, and is sending it to others.
+    Busy,
+    Missing,
+}
+
+/// How much of an image a node has.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) done_bytes: u64,
+    /// 0 until the manifest has arrived.
+    pub(crate) total_bytes: u64,
+}
+
+/// Values that exist for as long as a task holds them.
+#[derive(Debug)]
+struct Shared<T>(Mutex<BTreeMap<Digest, Weak<T>>>);
+
+impl<T> Default for Shared<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Shared<T> {
+    fn get_or_insert(&self, digest: &Digest, make: impl FnOnce() -> T) -> Arc<T> {
+        let mut all = lock(&self.0);
+        all.retain(|_, value| value.strong_count() > 0);
+        let value = all.get(digest).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(make()));
+        all.insert(digest.clone(), Arc::downgrade(&value));
+        value
+    }
+
+    fn get(&self, digest: &Digest) -> Option<Arc<T>> {
+        lock(&self.0).get(digest)?.upgrade()
+    }
+}
+
+/// A blob that can be sent.
+#[derive(Clone, Debug)]
+struct Source {
+    file: Arc<File>,
+    size: u64,
+    /// The bytes in the file so far. The channel closes when no more will come.
+    written: watch::Receiver<u64>,
+}
+
+/// The transfers of a node.
+#[derive(Debug)]
+pub(super) struct Transfers {
+    images: Shared<Mutex<Progress>>,
+    /// One task at a time fetches a blob.
+    fetchers: Shared<tokio::sync::Mutex<()>>,
+    arriving: Shared<Source>,
+    receivers: Shared<Semaphore>,
+    incoming: Semaphore,
+}
+
+impl Default for Transfers {
+    fn default() -> Self {
+        Self {
+            images: Shared::default(),
+            fetchers: Shared::default(),
+            arriving: Shared::default(),
+            receivers: Shared::default(),
+            incoming: Semaphore::new(MAX_INCOMING),
+        }
+    }
+}
+
+impl Transfers {
+    pub(super) fn progress(&self) -> BTreeMap<Digest, Progress> {
+        let images = lock(&self.images.0);
+        images.iter().filter_map(|(digest, progress)| Some((digest.clone(), *lock(&*progress.upgrade()?)))).collect()
+    }
+}
+
+/// The fetch of one image.
+struct Fetch<'a> {
+    store: &'a ImageStore,
+    image: &'a Digest,
+    /// The peers in the order in which they are asked. One that fails is removed.
+    peers: Vec<NodeId>,
+    progress: Arc<Mutex<Progress>>,
+    /// The size of the blobs that are whole.
+    done_bytes: u64,
+}
+
+/// How a request for a blob ends, unless this node's own disk fails.
+enum Outcome {
+    Stored,
+    /// The peer is busy, or its transfer broke off because its own source failed.
+    TryLater,
+    Missing,
+    Unusable,
+}
+
+impl ImageStore {
+    /// Lists an image as on its way for as long as the result is held.
+    pub(crate) fn track(&self, image: &Digest) -> Arc<Mutex<Progress>> {
+        self.transfers.images.get_or_insert(image, Mutex::default)
+    }
+
+    /// Gets the blobs of an image that this node lacks, and adds the image to its catalog.
+    pub(crate) async fn fetch(&self, name: &str, image: &Digest, pushed_ms: u64) -> Result<Entry, Problem> {
+        let is_same = |entry: &Entry| entry.name == name && entry.digest == *image && entry.pushed_ms >= pushed_ms;
+        if let Some(entry) = self.disk.entries().into_iter().find(is_same) {
+            return Ok(entry);
+        }
+        let peers = self.facts().await?.peers_in_order(self.me, image.as_str());
+        let mut fetch = Fetch { store: self, image, peers, progress: self.track(image), done_bytes: 0 };
+        let blobs = fetch.get_manifests().await?;
+        let total_bytes = blobs.values().fold(0, |sum: u64, size| sum.saturating_add(*size));
+        let missing = self.on_disk(move |disk| {
+            let missing: Vec<_> = blobs.into_iter().filter(|(digest, _)| disk.reuse(digest).is_none()).collect();
+            let bytes = missing.iter().fold(0, |sum: u64, (_, size)| sum.saturating_add(*size));
+            disk.check_space(bytes).map(|()| (missing, bytes))
+        });
+        let (missing, missing_bytes) = missing.await?;
+        fetch.done_bytes = total_bytes - missing_bytes;
+        *lock(&fetch.progress) = Progress { done_bytes: fetch.done_bytes, total_bytes };
+        for (digest, size) in missing {
+            fetch.get_blob(&digest, size).await?;
+            fetch.done_bytes += size;
+        }
+        let entry = self.add(name, image, pushed_ms).await?;
+        tracing::info!(image = name, digest = %image, received_bytes = missing_bytes, "an image has arrived");
+        Ok(entry)
+    }
+
+    /// Answers a peer's request for a blob.
+    pub(super) async fn send_blob(&self, digest: &Digest, send: &mut SendHalf) -> io::Result<()> {
+        let source = match self.transfers.arriving.get(digest).map(|source| Source::clone(&source)) {
+            Some(source) => source,
+            None => {
+                let wanted = digest.clone();
+                let Ok((file, size)) = self.on_disk(move |disk| disk.open_blob(&wanted)).await else {
+                    return send_line(send, &Offer::Missing).await;
+                };
+                Source { file: Arc::new(file), size, written: watch::channel(size).1 }
+            }
+        };
+        let receivers = self.transfers.receivers.get_or_insert(digest, || Semaphore::new(MAX_RECEIVERS));
+        let place = receivers.try_acquire();
+        if place.is_err() && source.size > SMALL_BLOB {
+            return send_line(send, &Offer::Busy).await;
+        }
+        send_line(send, &Offer::Size(source.size)).await?;
+        let (Source { file, size, mut written }, mut sent) = (source, 0);
+        while sent < size {
+            let available = *written.wait_for(|written| *written > sent).await.map_err(io::Error::other)?;
+            let (file, mut piece) = (Arc::clone(&file), vec![0; piece_size(available - sent)]);
+            let piece = blocking(move || file.read_exact_at(&mut piece, sent).map(|()| piece)).await?;
+            timeout(STALL, send.write_all(&piece)).await??;
+            sent += piece.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+fn piece_size(left: u64) -> usize {
+    usize::try_from(left).map_or(PIECE, |left| left.min(PIECE))
+}
+
+impl Fetch<'_> {
+    /// Gets the image's manifests, and returns the other blobs that they name, with their sizes.
+    async fn get_manifests(&mut self) -> Result<BTreeMap<Digest, u64>, ImageProblem> {
+        let (mut blobs, mut seen, mut open) = (BTreeMap::new(), BTreeSet::new(), vec![self.image.clone()]);
+        while let Some(digest) = open.pop() {
+            if seen.insert(digest.clone()) {
+                self.get_blob(&digest, MAX_MANIFEST).await?;
+                let manifest = self.store.on_disk(move |disk| disk.manifest(&digest)).await?;
+                blobs.extend(manifest.blobs().map(|Descriptor { digest, size }| (digest.clone(), *size)));
+                open.extend(manifest.children().cloned());
+            }
+        }
+        Ok(blobs)
+    }
+
+    /// Asks the peers in turn until one sends the blob, unless the store has it.
+    async fn get_blob(&mut self, digest: &Digest, max_size: u64) -> Result<(), ImageProblem> {
+        let fetcher = self.store.transfers.fetchers.get_or_insert(digest, tokio::sync::Mutex::default);
+        let _only_fetcher = fetcher.lock().await;
+        let wanted = digest.clone();
+        if self.store.on_disk(move |disk| Ok(disk.reuse(&wanted))).await?.is_some() {
+            return Ok(());
+        }
+        let _turn = self.store.transfers.incoming.acquire().await;
+        let mut broken = BTreeSet::new();
+        loop {
+            let mut may_come = false;
+            for peer in self.peers.clone() {
+                match self.ask_for(peer, digest, max_size, &mut broken).await? {
+                    Outcome::Stored => {
+                        // It probably has the image's other blobs too.
+                        self.peers.sort_by_key(|other| *other != peer);
+                        return Ok(());
+                    }
+                    Outcome::TryLater => may_come = true,
+                    Outcome::Missing => {}
+                    Outcome::Unusable => self.peers.retain(|other| *other != peer),
+                }
+            }
+            if !may_come {
+                return Err(ImageProblem::MissingBlob { digest: digest.to_string() });
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Asks one peer for a blob. `broken` has the peers whose transfer of it has broken off once.
+    async fn ask_for(
+        &self,
+        peer: NodeId,
+        digest: &Digest,
+        max_size: u64,
+        broken: &mut BTreeSet<NodeId>,
+    ) -> Result<Outcome, ImageProblem> {
+        let asked = timeout(STALL, self.store.ask(peer, Request::Blob { digest: digest.clone() })).await;
+        let Ok(Ok((offer, (_send, recv)))) = asked else { return Ok(Outcome::Unusable) };
+        let is_intact = match offer {
+            Offer::Busy => return Ok(Outcome::TryLater),
+            Offer::Missing => return Ok(Outcome::Missing),
+            Offer::Size(size) if size > max_size => false,
+            Offer::Size(size) => match self.receive(digest, size, recv).await? {
+                Some(is_intact) => is_intact,
+                None => return Ok(if broken.insert(peer) { Outcome::TryLater } else { Outcome::Unusable }),
+            },
+        };
+        if is_intact {
+            return Ok(Outcome::Stored);
+        }
+        tracing::warn!(%peer, %digest, "a peer sent a blob with a wrong digest, which is not stored");
+        // The peer goes on checking its disk when this stops waiting.
+        let _dropped =
+            timeout(SURVEY, self.store.ask::<bool>(peer, Request::Verify { digest: self.image.clone() })).await;
+        Ok(Outcome::Unusable)
+    }
+
+    /// Stores a blob from a stream. False if its digest is wrong, none if the stream breaks off.
+    async fn receive(
+        &self,
+        digest: &Digest,
+        size: u64,
+        mut from: impl AsyncRead + Unpin,
+    ) -> Result<Option<bool>, ImageProblem> {
+        let created = self.store.on_disk(move |disk| {
+            let writer = disk.create_blob(size)?;
+            Ok((Arc::new(writer.share()?), writer))
+        });
+        let ((file, mut writer), (announce, written)) = (created.await?, watch::channel(0));
+        let _offered = self.store.transfers.arriving.get_or_insert(digest, || Source { file, size, written });
+        while writer.size() < size {
+            let mut piece = vec![0; piece_size(size - writer.size())];
+            let Ok(Ok(_)) = timeout(STALL, from.read_exact(&mut piece)).await else { return Ok(None) };
+            writer = append(writer, piece).await?;
+            lock(&self.progress).done_bytes = self.done_bytes + writer.size();
+            // Peers get the last piece only once the digest is checked, so a wrong blob reaches none of them whole.
+            if writer.size() < size {
+                announce.send_replace(writer.size());
+            }
+        }
+        let expected = digest.clone();
+        match blocking(move || writer.commit(Some(&expected))).await {
+            Ok(_) => {
+                announce.send_replace(size);
+                Ok(Some(true))
+            }
+            Err(StoreError::WrongDigest { .. }) => Ok(Some(false)),
+            Err(error) => Err(to_problem(error)),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The requests between the image stores of two nodes.
+//!
+//! A [`Request`] is the header of a request stream ([`relay`]). The answer is one line of JSON. For a blob its bytes follow.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use dunlin_core::images::stored::{Presence, store_name};
+use dunlin_gossip::id::NodeId;
+use dunlin_net::{RecvHalf, SendHalf};
+use dunlin_store::{Digest, Entry};
+use futures_util::{StreamExt as _, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::time::sleep;
+
+use super::fetch::Progress;
+use super::store::ImageStore;
+use crate::api::relay;
+use crate::driver::Drivers;
+
+/// The longest answer: a catalog of about 15,000 images.
+const MAX_LINE: u64 = 4 << 20;
+/// Nodes that are asked at a time.
+const AT_A_TIME: usize = 32;
+/// How long all nodes together get for a question. A deploy asks one, so a node that has just died delays it by this.
+pub(crate) const SURVEY: Duration = Duration::from_secs(3);
+
+/// What one store asks of another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Request {
+    /// Answered with an [`Inventory`].
+    Inventory,
+    /// Answered with the [`Presence`] of an image name as a Compose file writes it.
+    Presence { image: String },
+    /// Answered with an [`Offer`](super::fetch::Offer).
+    Blob { digest: Digest },
+    /// Fetch this image and keep it. Answered, once that is over, with the error or null.
+    Keep { name: String, digest: Digest, pushed_ms: u64 },
+    /// A blob of this image arrived with a wrong digest. Answered with true if the image was damaged and is dropped.
+    Verify { digest: Digest },
+    /// Remove these images. Answered with the freed bytes, or null if the disk failed.
+    Remove { images: Vec<(String, Digest)> },
+}
+
+/// The images that a node has, and those that it is getting.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    pub(crate) images: Vec<Entry>,
+    pub(crate) transfers: BTreeMap<Digest, Progress>,
+}
+
+/// A request stream whose answer's line is read.
+pub(super) type Stream = (SendHalf, BufReader<RecvHalf>);
+
+impl ImageStore {
+    /// Asks a peer and waits for its answer, however long that takes.
+    pub(super) async fn ask<T: DeserializeOwned>(&self, node: NodeId, request: Request) -> io::Result<(T, Stream)> {
+        let (send, recv) = relay::open_images(&self.net, node, request).await.map_err(io::Error::other)?;
+        let (mut recv, mut line) = (BufReader::new(recv), Vec::new());
+        (&mut recv).take(MAX_LINE).read_until(b'\n', &mut line).await?;
+        Ok((serde_json::from_slice(&line)?, (send, recv)))
+    }
+
+    /// Asks all of these nodes but this one. Nodes that do not answer in time, or have no store, are left out.
+    pub(crate) async fn ask_all<T: DeserializeOwned>(
+        &self,
+        nodes: Vec<NodeId>,
+        request: &Request,
+        within: Duration,
+    ) -> BTreeMap<NodeId, T> {
+        let peers: Vec<NodeId> = nodes.into_iter().filter(|node| *node != self.me).collect();
+        let ask = |node| async move { self.ask(node, request.clone()).await.ok().map(|(answer, _)| (node, answer)) };
+        let answers = stream::iter(peers).map(ask).buffer_unordered(AT_A_TIME).take_until(sleep(within));
+        answers.collect::<Vec<_>>().await.into_iter().flatten().collect()
+    }
+
+    /// The inventories of these nodes, and of this one.
+    pub(crate) async fn inventories(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Inventory> {
+        let mut all = self.ask_all(nodes, &Request::Inventory, SURVEY).await;
+        all.insert(self.me, self.inventory());
+        all
+    }
+
+    fn inventory(&self) -> Inventory {
+        Inventory { images: self.disk.entries(), transfers: self.transfers.progress() }
+    }
+
+    /// Whether this node has an image name. None if its engine does not say.
+    pub(crate) async fn presence(&self, drivers: &Drivers, image: &str) -> Option<Presence> {
+        let name = store_name(image).ok()?;
+        let in_store = self.disk.entries().iter().any(|entry| entry.name == name);
+        let in_engine = drivers.has_image(image).await.or_else(|| in_store.then_some(false))?;
+        Some(Presence { in_store, in_engine })
+    }
+
+    /// Removes images from this node's store, and returns the freed bytes.
+    pub(crate) async fn remove(&self, images: Vec<(String, Digest)>) -> Option<u64> {
+        let is_chosen = move |entry: &Entry| images.contains(&(entry.name.clone(), entry.digest.clone()));
+        let freed = self.on_disk(|disk| disk.remove_images(is_chosen)).await;
+        freed.inspect_err(|problem| tracing::warn!(?problem, "images were not removed")).ok()
+    }
+
+    /// Answers a peer.
+    pub(crate) async fn answer(&self, drivers: &Drivers, request: Request, send: &mut SendHalf) -> io::Result<()> {
+        match request {
+            Request::Inventory => send_line(send, &self.inventory()).await,
+            Request::Presence { image } => send_line(send, &self.presence(drivers, &image).await).await,
+            Request::Blob { digest } => self.send_blob(&digest, send).await,
+            Request::Keep { name, digest, pushed_ms } => {
+                let failure = self.fetch(&name, &digest, pushed_ms).await.err();
+                send_line(send, &failure.map(|problem| problem.to_string())).await
+            }
+            Request::Verify { digest } => send_line(send, &self.drop_if_damaged(&digest).await).await,
+            Request::Remove { images } => send_line(send, &self.remove(images).await).await,
+        }
+    }
+}
+
+pub(super) async fn send_line(send: &mut SendHalf, answer: &(impl Serialize + Sync)) -> io::Result<()> {
+    let mut line = serde_json::to_vec(answer)?;
+    line.push(b'\n');
+    send.write_all(&line).await
+}

@@ -1,0 +1,145 @@
+//! This node's image store as the rest of the agent uses it: blocking calls run off the agent's thread.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::Path;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dunlin_core::contract::{ImageProblem, Problem};
+use dunlin_core::images::stored::StoreFacts;
+use dunlin_gossip::id::NodeId;
+use dunlin_net::Net;
+use dunlin_store::{BlobWriter, Digest, Entry, Store, StoreError};
+use futures_util::{Stream, stream};
+use http_body_util::BodyExt as _;
+use hyper::body::Body;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+
+use super::fetch::Transfers;
+use super::registry::Endpoint;
+use crate::api::call::Door;
+use crate::host::clock;
+
+/// The bytes of a blob that one transfer holds in memory.
+pub(super) const PIECE: usize = 256 << 10;
+/// A transfer fails when its sender or its receiver stalls for this long.
+pub(super) const STALL: Duration = Duration::from_secs(60);
+
+/// The image store of this node, and its way to the stores of its peers.
+#[derive(Debug)]
+pub(crate) struct ImageStore {
+    pub(crate) disk: Store,
+    pub(super) me: NodeId,
+    pub(super) net: Net,
+    pub(super) transfers: Transfers,
+    pub(super) endpoint: OnceCell<Endpoint>,
+    door: Door,
+}
+
+impl ImageStore {
+    pub(crate) fn open(data_dir: &Path, me: NodeId, net: Net, door: Door) -> Arc<Self> {
+        let disk = Store::open(&data_dir.join("images"));
+        Arc::new(Self { disk, me, net, transfers: Transfers::default(), endpoint: OnceCell::new(), door })
+    }
+
+    pub(crate) async fn facts(&self) -> Result<StoreFacts, Problem> {
+        self.door.store_facts().await
+    }
+
+    /// Runs a call of the store on a thread that may block.
+    pub(crate) async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, ImageProblem> {
+        let disk = self.disk.clone();
+        blocking(move || work(&disk)).await.map_err(to_problem)
+    }
+
+    /// Adds an image to the catalog. All of its blobs must be here.
+    pub(super) async fn add(&self, name: &str, digest: &Digest, pushed_ms: u64) -> Result<Entry, ImageProblem> {
+        let (name, digest) = (name.to_owned(), digest.clone());
+        self.on_disk(move |disk| disk.add_image(&name, &digest, pushed_ms, clock::wall().0)).await
+    }
+
+    /// Deletes the damaged blobs of an image, so that the next fetch replaces them. True if it found any.
+    pub(crate) async fn drop_if_damaged(&self, image: &Digest) -> bool {
+        let digest = image.clone();
+        let is_damaged = self.on_disk(move |disk| disk.verify_image(&digest)).await == Ok(false);
+        if is_damaged {
+            tracing::warn!(%image, "a stored image is damaged or incomplete on this node, and is dropped");
+        }
+        is_damaged
+    }
+}
+
+/// The entry that was pushed last under each name.
+pub(crate) fn current<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> BTreeMap<&'a str, &'a Entry> {
+    let mut entries: Vec<&Entry> = entries.into_iter().collect();
+    entries.sort_by_key(|entry| (entry.pushed_ms, &entry.digest));
+    entries.into_iter().map(|entry| (entry.name.as_str(), entry)).collect()
+}
+
+pub(crate) fn parse_digest(text: &str) -> Result<Digest, ImageProblem> {
+    Digest::parse(text).ok_or_else(|| ImageProblem::InvalidDigest { text: text.to_owned() })
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Each entry of these maps is right by itself.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) async fn blocking<T: Send + 'static, E: From<io::Error> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+pub(super) fn to_problem(error: StoreError) -> ImageProblem {
+    match error {
+        StoreError::DiskFull { path, free, needed } => {
+            ImageProblem::DiskFull { path: path.display().to_string(), free, needed }
+        }
+        StoreError::MissingBlob(digest) => ImageProblem::MissingBlob { digest: digest.to_string() },
+        StoreError::WrongDigest { .. } | StoreError::Invalid(_) => {
+            ImageProblem::InvalidContent { error: error.to_string() }
+        }
+        StoreError::Io(error) => ImageProblem::StoreFailed { error: error.to_string() },
+    }
+}
+
+pub(super) async fn append(mut writer: BlobWriter, piece: Vec<u8>) -> Result<BlobWriter, ImageProblem> {
+    blocking(move || writer.append(&piece).map(|()| writer)).await.map_err(to_problem)
+}
+
+/// Appends the body of a request to a blob.
+pub(crate) async fn append_body<B>(mut writer: BlobWriter, body: B) -> Result<BlobWriter, ImageProblem>
+where
+    B: Body<Data = Bytes>,
+{
+    let broke_off = || ImageProblem::InvalidContent { error: "the upload broke off".to_owned() };
+    let (mut body, mut piece) = (pin!(body), Vec::new());
+    loop {
+        let frame =
+            timeout(STALL, body.frame()).await.map_err(|_| broke_off())?.transpose().map_err(|_| broke_off())?;
+        let Some(frame) = frame else { return append(writer, piece).await };
+        piece.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if piece.len() >= PIECE {
+            writer = append(writer, std::mem::take(&mut piece)).await?;
+        }
+    }
+}
+
+/// Streams a file or an archive in pieces.
+pub(crate) fn read_pieces(from: impl Read + Send + 'static) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    stream::try_unfold(from, |mut from| {
+        blocking(move || {
+            let mut piece = Vec::with_capacity(PIECE);
+            from.by_ref().take(PIECE as u64).read_to_end(&mut piece)?;
+            Ok((!piece.is_empty()).then(|| (piece.into(), from)))
+        })
+    })
+}

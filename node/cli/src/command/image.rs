@@ -1,0 +1,185 @@
+//! `dunlin image`, the push of local images before a deploy, and the progress of images on their way to nodes.
+
+mod engine;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use dunlin_agent::api::types::image::{
+    ImageEndpoint, LocalImageBody, MissingParts, PushAdvice, PushBody, PushedImage, RemoveImageBody, RemovedImages,
+    StoredLayer,
+};
+use dunlin_compose::Project;
+use dunlin_core::images::stored::name_to_look_up;
+use dunlin_core::images::{PullPolicy, Reference};
+use dunlin_gossip::model::Workload;
+use dunlin_store::{Digest, StoreError, archive};
+
+use super::Done;
+use super::listing::{fetch, show};
+use crate::args::Image;
+use crate::client::Client;
+use crate::failure::{Failure, Kind};
+use crate::render::table::{Table, cell};
+use crate::render::waiting::while_told;
+use crate::render::{self, age, bytes};
+use crate::rows::{ImageRow, TransferRow};
+
+/// For a question to all nodes, or a removal on them.
+const ASK: Duration = Duration::from_secs(40);
+/// For a second node to fetch an image.
+const COPY: Duration = Duration::from_secs(3_600);
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::new(Kind::Failed, format!("cannot read the image: {error}"), "check the room in $TMPDIR or /var/tmp")
+    }
+}
+
+pub(super) fn run(client: &Client, args: &Image) -> Done {
+    match args {
+        Image::Ls(listing) => return show(&fetch(client, "images", listing)?, listing, print_images),
+        Image::Push { name, json } => {
+            let pushed = upload(client, inspect(name)?)?;
+            if *json { render::json(&pushed) } else { render::print_line(&pushed.reference) }?;
+        }
+        Image::Rm { name, json } => remove(client, name, *json)?,
+        Image::Endpoint { json } => {
+            let endpoint: ImageEndpoint = client.post("images/endpoint", &(), Duration::ZERO)?;
+            let ImageEndpoint { address, username, password } = &endpoint;
+            let text = format!("address:  {address}\nusername: {username}\npassword: {password}");
+            if *json { render::json(&endpoint) } else { render::print_line(&text) }?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn short_digest(digest: &str) -> String {
+    format!("{:.12}", digest.trim_start_matches("sha256:"))
+}
+
+fn print_images(rows: Vec<ImageRow>) -> Result<(), Failure> {
+    let mut table = Table::new(&["NAME", "DIGEST", "SIZE", "PUSHED", "NODES", "USED BY"]);
+    for row in &rows {
+        let users =
+            if row.services.is_empty() && row.in_use { "a rollback".to_owned() } else { row.services.join(",") };
+        table.row(vec![
+            format!("{}{}", cell(&row.name), if row.current { "" } else { " (earlier)" }),
+            cell(&short_digest(&row.digest)),
+            bytes(row.bytes),
+            if row.pushed_ms == 0 { cell("") } else { age(row.pushed_ms) },
+            cell(&row.nodes.join(",")),
+            cell(&users),
+        ]);
+    }
+    table.print("no node stores an image; add one with: dunlin image push NAME")
+}
+
+fn remove(client: &Client, name: &str, json: bool) -> Result<(), Failure> {
+    let done: RemovedImages = client.post("images/remove", &RemoveImageBody { name: name.to_owned() }, ASK)?;
+    if json {
+        render::json(&done)?;
+    } else {
+        let list =
+            |digests: &[String]| digests.iter().map(|digest| short_digest(digest)).collect::<Vec<_>>().join(", ");
+        render::print_line(&format!("removed {name} ({}); {} freed", list(&done.removed), bytes(done.freed_bytes)))?;
+        if !done.kept.is_empty() {
+            render::print_line(&format!("kept for services and their rollbacks: {}", list(&done.kept)))?;
+        }
+    }
+    if done.failed_on.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(Kind::Failed, format!("{name} stays on {}", done.failed_on.join(", ")), "the same command again"))
+}
+
+fn inspect(name: &str) -> Result<LocalImageBody, Failure> {
+    let failure =
+        |error| Failure::new(Kind::Failed, format!("cannot read {name} from the engine: {error}"), "docker images");
+    engine::inspect(name).map(|image| image.body).map_err(failure)
+}
+
+/// Pushes an image of the local engine, and returns the reference for a specification.
+pub(super) fn push(client: &Client, local_name: &str) -> Result<String, Failure> {
+    Ok(upload(client, inspect(local_name)?)?.reference)
+}
+
+/// Uploads the layers that the agent's store lacks, and waits until a second node has the image.
+fn upload(client: &Client, image: LocalImageBody) -> Result<PushedImage, Failure> {
+    let missing: MissingParts = client.post("images/prepare", &image, ASK)?;
+    let (name, layers, mut sent) = (image.name.clone(), image.diff_ids.len(), Vec::new());
+    let mut config = None;
+    if missing.config {
+        let wanted = missing.layers.iter().filter_map(|id| Digest::parse(id)).collect();
+        let saved = while_told(|| format!("{name}: the engine writes it out"), || engine::save(&image.id));
+        let saved = saved.map_err(|error| Failure::failed(format!("the engine does not save {name}: {error}")))?;
+        // /tmp is often in memory.
+        let scratch = std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
+        let read = archive::read(saved, wanted, &scratch, |layer| {
+            let text = format!("{name}: layer {} of {}, {}", sent.len() + 1, missing.layers.len(), bytes(layer.size));
+            let path = format!("images/layers/{}", layer.diff_id);
+            let stored: StoredLayer = while_told(|| text.clone(), || client.put(&path, layer.compress(), ASK))?;
+            sent.push(stored.bytes);
+            Ok::<(), Failure>(())
+        });
+        config =
+            Some(String::from_utf8(read?).map_err(|_| Failure::failed(format!("{name} has no JSON configuration")))?);
+    }
+    let body = PushBody { image, config };
+    let pushed: PushedImage =
+        while_told(|| format!("{name}: a second node copies it"), || client.post("images", &body, COPY))?;
+    let copy = pushed.copy_on.as_ref().map(|node| format!("; {node} keeps a copy")).unwrap_or_default();
+    eprintln!("pushed {name}: {} of {layers} layers were new, {}{copy}", sent.len(), bytes(sent.iter().sum()));
+    if let Some(why) = &pushed.warning {
+        eprintln!("warning: only this node has {name}: {why}");
+    }
+    Ok(pushed)
+}
+
+/// Pushes the images of a project that were built in the local engine and that the cluster needs, and pins them.
+pub(super) fn push_local_images(client: &Client, project: &mut Project) -> Result<(), Failure> {
+    let mut references: BTreeMap<String, Option<String>> = BTreeMap::new();
+    for (key, service) in &mut project.services {
+        let policy = project.pulls.get(key);
+        let may_be_stored = name_to_look_up(service, policy).is_some();
+        let Workload::Docker(container) = &mut service.spec.workload else { continue };
+        // A name with a registry's host means that registry's image, unless the file prefers a local one.
+        if !may_be_stored
+            || (Reference::parse(&container.image).names_registry() && policy != Some(&PullPolicy::Missing))
+        {
+            continue;
+        }
+        if !references.contains_key(&container.image) {
+            let reference =
+                is_push_needed(client, &container.image).then(|| push(client, &container.image)).transpose()?;
+            references.insert(container.image.clone(), reference);
+        }
+        if let Some(Some(reference)) = references.get(&container.image) {
+            container.image.clone_from(reference);
+        }
+    }
+    Ok(())
+}
+
+/// False also without a local engine, and with an agent that has no store.
+fn is_push_needed(client: &Client, name: &str) -> bool {
+    let advice = |body| client.post::<_, PushAdvice>("images/check", &body, ASK);
+    engine::inspect(name).is_ok_and(|image| image.is_built && advice(image.body).is_ok_and(|advice| advice.push))
+}
+
+/// The replicas that wait for a stored image. None if the agent does not say, as one of an older version.
+pub(super) fn fetch_transfers(client: &Client) -> Vec<TransferRow> {
+    client.get("images/transfers").unwrap_or_default()
+}
+
+/// Says how far an image has come.
+pub(super) fn describe(transfer: &TransferRow) -> String {
+    let TransferRow { node, image, done_bytes, total_bytes, .. } = transfer;
+    cell(&match (transfer.unpacking, *total_bytes) {
+        (true, _) => format!("{node} unpacks image {image}"),
+        (false, 0) => format!("{node} looks for image {image}"),
+        (false, total) => format!("{node} has {} of {} of image {image}", bytes(*done_bytes), bytes(total)),
+    })
+}

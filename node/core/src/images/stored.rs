@@ -1,0 +1,267 @@
+//! Decisions about the images that nodes keep in their own stores: names, which nodes keep a copy, and when to push.
+//!
+//! A specification names such an image `dunlin.invalid/NAME:TAG@DIGEST`. That host never resolves (RFC 6761), so an
+//! agent without a store fails to pull it, and never runs another image in its place.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use dunlin_gossip::hash::hash64;
+use dunlin_gossip::id::NodeId;
+use dunlin_gossip::model::{DriverKind, Phase, Service, ServiceName, Workload};
+use serde::{Deserialize, Serialize};
+
+use super::{PullPolicy, Reference, container, short_name, unpinned};
+use crate::contract::ImageProblem;
+use crate::text::{node_name, replica_text};
+use crate::view::View;
+
+const HOST: &str = "dunlin.invalid/";
+/// The longest name. Engines allow 255 characters with the host, and 128 for a tag.
+const MAX_NAME: usize = 200;
+
+/// An image in the nodes' stores. It displays as the reference for a specification.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct StoredImage {
+    /// `repository:tag`, as [`store_name`] gives it.
+    pub name: String,
+    /// The digest of its manifest or index.
+    pub digest: String,
+}
+
+impl StoredImage {
+    /// Reads the image of a specification. None if it comes from a registry or an engine.
+    #[must_use]
+    pub fn parse(reference: &str) -> Option<Self> {
+        split(reference).map(|(name, digest)| Self { name: name.to_string(), digest: digest.to_string() })
+    }
+}
+
+impl core::fmt::Display for StoredImage {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{HOST}{}@{}", self.name, self.digest)
+    }
+}
+
+/// The name and the digest in the reference of a stored image.
+pub(super) fn split(reference: &str) -> Option<(&str, &str)> {
+    reference.strip_prefix(HOST)?.split_once('@')
+}
+
+/// The name that an image has in the stores: `repository:tag`, with `_` for the colon of a registry's port.
+///
+/// # Errors
+/// The text is no image name, or has a digest.
+pub fn store_name(written: &str) -> Result<String, ImageProblem> {
+    let Reference { repository, tag, digest } = Reference::parse(written);
+    let (repository, tag) = (short_name(repository).replace(':', "_"), tag.unwrap_or("latest"));
+    let is_word = |word: &str| {
+        word.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
+            && word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
+    };
+    let name = format!("{}:{tag}", repository.to_ascii_lowercase());
+    let is_valid = digest.is_none() && repository.split('/').all(is_word) && is_word(tag) && name.len() <= MAX_NAME;
+    if is_valid { Ok(name) } else { Err(ImageProblem::InvalidName { text: written.to_string() }) }
+}
+
+/// The name under which a deploy looks for a service's image in the stores. None if the service's image has a digest,
+/// or its `pull_policy` is `always` or `never`.
+#[must_use]
+pub fn name_to_look_up(service: &Service, policy: Option<&PullPolicy>) -> Option<String> {
+    store_name(unpinned(&service.spec).filter(|_| policy != Some(&PullPolicy::Always))?).ok()
+}
+
+/// Pins each service whose image's name is in the stores. `current` has the digest that was pushed last under each name.
+pub fn pin(
+    services: &mut BTreeMap<ServiceName, Service>,
+    policies: &BTreeMap<ServiceName, PullPolicy>,
+    current: &BTreeMap<String, String>,
+) {
+    for (key, service) in services {
+        if let Some(name) = name_to_look_up(service, policies.get(key))
+            && let Some(digest) = current.get(&name).cloned()
+            && let Workload::Docker(container) = &mut service.spec.workload
+        {
+            container.image = StoredImage { name, digest }.to_string();
+        }
+    }
+}
+
+/// What a node says about an image name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Presence {
+    /// Its store has an image of that name.
+    pub in_store: bool,
+    /// Its engine has an image of that name.
+    pub in_engine: bool,
+}
+
+/// A live node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Member {
+    /// Its name.
+    pub name: String,
+    /// Its processor, if it has a container engine.
+    pub engine: Option<String>,
+}
+
+/// A replica that may be waiting for a stored image.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Waiting {
+    /// `stack/service.slot`.
+    pub replica: String,
+    /// The node that has claimed it.
+    pub node: NodeId,
+    /// The image of the revision in force.
+    pub image: StoredImage,
+}
+
+/// What the store of a node needs to know of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StoreFacts {
+    /// The live nodes, this one included.
+    pub members: BTreeMap<NodeId, Member>,
+    /// The stored images of all revisions that run, are about to run, or can be rolled back to.
+    pub in_use: BTreeSet<StoredImage>,
+    /// The services that run or are about to run each digest.
+    pub services: BTreeMap<String, Vec<String>>,
+    /// The replicas that do not yet run the stored image of their service.
+    pub waiting: Vec<Waiting>,
+}
+
+impl StoreFacts {
+    /// Reads the facts.
+    #[must_use]
+    pub fn new(view: &View) -> Self {
+        let mut facts = Self::default();
+        for (node, known) in view.nodes().iter().filter(|(node, _)| view.stands(**node)) {
+            let with_engine = known.header.as_deref().filter(|header| header.drivers.contains(&DriverKind::Docker));
+            let engine = with_engine.map(|header| header.platform.arch.clone());
+            facts.members.insert(*node, Member { name: node_name(view, *node), engine });
+        }
+        let image_of = |service: &Service| StoredImage::parse(&container(&service.spec)?.image);
+        facts.in_use = view.all_revisions().filter_map(|service| image_of(service)).collect();
+        for (key, force) in view.services() {
+            let Some(image) = image_of(&force.service) else { continue };
+            facts.services.entry(image.digest.clone()).or_default().push(key.to_string());
+            for (node, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
+                if matches!(alloc.phase, Phase::Pending | Phase::Starting) || alloc.revision != force.revision {
+                    let replica = replica_text(view, &alloc.replica);
+                    facts.waiting.push(Waiting { replica, node, image: image.clone() });
+                }
+            }
+        }
+        facts
+    }
+
+    /// The other live nodes in the order of an image, which is the same on all nodes (rendezvous hashing).
+    ///
+    /// A node that has the image asks them in this order until one keeps a copy. So the first two nodes end up with
+    /// copies, and a node that needs the image asks those first.
+    #[must_use]
+    pub fn peers_in_order(&self, me: NodeId, digest: &str) -> Vec<NodeId> {
+        let mut peers: Vec<NodeId> = self.members.keys().copied().filter(|node| *node != me).collect();
+        peers.sort_by_cached_key(|node| hash64(&[node.0.as_slice(), digest.as_bytes()].concat()));
+        peers
+    }
+
+    /// Checks that some node can run an image. A cluster without any engine may get a fitting one later.
+    ///
+    /// # Errors
+    /// All engines are on other processors.
+    pub fn check_architecture(&self, name: &str, architecture: &str) -> Result<(), ImageProblem> {
+        let offered: BTreeSet<&str> = self.members.values().filter_map(|member| member.engine.as_deref()).collect();
+        if offered.is_empty() || offered.contains(architecture) {
+            return Ok(());
+        }
+        let offered = offered.into_iter().collect::<Vec<_>>().join(", ");
+        Err(ImageProblem::WrongArchitecture { name: name.to_string(), built_for: architecture.to_string(), offered })
+    }
+
+    /// True if a deploy should push an image that was built beside it.
+    ///
+    /// It does if the name was pushed before, or if an engine lacks the image. Images that were loaded on each host stay
+    /// as they are where a push could break a node: one that gave no answer, as it may have no store, or one that has its
+    /// own image for another processor.
+    #[must_use]
+    pub fn should_push(&self, architecture: &str, answers: &BTreeMap<NodeId, Presence>) -> bool {
+        if answers.values().any(|answer| answer.in_store) {
+            return true;
+        }
+        let mut is_lacking = false;
+        for (node, member) in &self.members {
+            let Some(processor) = &member.engine else { continue };
+            match answers.get(node) {
+                None => return false,
+                Some(answer) if processor != architecture && answer.in_engine => return false,
+                Some(answer) => is_lacking |= processor == architecture && !answer.in_engine,
+            }
+        }
+        is_lacking
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(engines: &[Option<&str>]) -> StoreFacts {
+        let member = |(n, engine): (u8, &Option<&str>)| {
+            (NodeId([n; 16]), Member { name: format!("n{n}"), engine: engine.map(ToString::to_string) })
+        };
+        StoreFacts { members: (0..).zip(engines).map(member).collect(), ..StoreFacts::default() }
+    }
+
+    #[test]
+    fn spellings_of_a_name_give_one_name_in_the_store() {
+        for written in ["web", "web:latest", "docker.io/library/web"] {
+            assert_eq!(store_name(written).as_deref(), Ok("web:latest"));
+        }
+        assert_eq!(store_name("host:5000/web:1").as_deref(), Ok("host_5000/web:1"));
+        for invalid in ["", "../web", "web:", "a b", "web@sha256:00"] {
+            assert!(store_name(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn reference_of_a_stored_image_keeps_its_form() {
+        let image = StoredImage { name: "web:1".into(), digest: "sha256:00".into() };
+        assert_eq!(image.to_string(), "dunlin.invalid/web:1@sha256:00");
+        assert_eq!(StoredImage::parse(&image.to_string()), Some(image));
+        assert_eq!(StoredImage::parse("web:1@sha256:00"), None);
+    }
+
+    #[test]
+    fn all_nodes_order_their_peers_alike() {
+        let facts = cluster(&[None; 6]);
+        let all = facts.peers_in_order(NodeId([9; 16]), "sha256:00");
+        assert_eq!(facts.peers_in_order(all[0], "sha256:00"), all[1..]);
+    }
+
+    #[test]
+    fn image_for_a_processor_that_no_engine_has_is_refused() {
+        let facts = cluster(&[Some("amd64"), None]);
+        assert_eq!(facts.check_architecture("web:1", "amd64"), Ok(()));
+        assert!(facts.check_architecture("web:1", "arm64").is_err());
+    }
+
+    #[test]
+    fn deploy_pushes_only_where_that_breaks_no_node() {
+        let answer = |in_store, in_engine| Some(Presence { in_store, in_engine });
+        let (has, lacks, stores) = (answer(false, true), answer(false, false), answer(true, true));
+        for (third, answers, expected) in [
+            (Some("amd64"), [has, has, has], false),
+            (Some("amd64"), [has, has, stores], true),
+            (Some("amd64"), [has, has, lacks], true),
+            (Some("amd64"), [has, lacks, None], false),
+            (Some("arm64"), [has, lacks, has], false),
+            (None, [has, has, lacks], false),
+        ] {
+            let given = (0..).zip(answers).filter_map(|(n, answer)| Some((NodeId([n; 16]), answer?))).collect();
+            let facts = cluster(&[Some("amd64"), Some("amd64"), third]);
+            assert_eq!(facts.should_push("amd64", &given), expected, "{third:?} {answers:?}");
+        }
+    }
+}
