@@ -12,7 +12,7 @@
 //! `parse` (the whole).
 //!
 //! Chosen where Compose leaves it open or where dunlin differs:
-//! - A service without `image` is a process of the host: its arguments are `entrypoint` followed by `command`.
+//! - A service without `image` or `build` is a process of the host: its arguments are `entrypoint` followed by `command`.
 //! - A reservation that is not given is the limit of the same resource, else [`Resources::DEFAULT_REQUEST`]'s share.
 //! - A plain scalar keeps its text: `A: 1.10` in `environment` means `1.10`, where Compose makes `1.1` of it.
 //! - An unquoted `;`, `|` or `<` ends a container's string command, as in Compose. A process with one is refused.
@@ -30,6 +30,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod build;
 mod dotenv;
 mod encoding;
 mod external;
@@ -45,6 +46,7 @@ mod tree;
 mod value;
 mod words;
 
+pub use build::{Build, BuildContext, BuildSecret, Dockerfile};
 pub use dotenv::{Dotenv, dotenv};
 pub use encoding::{EncodingError, decode_compose, decode_utf8};
 pub use external::{ExternalKind, is_external_name};

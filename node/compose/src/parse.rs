@@ -13,6 +13,7 @@ use dunlin_gossip::model::{
     Constraint, Mode, NameError, Protocol, RolloutPolicy, Service, ServiceName, StackName, Waves,
 };
 
+use crate::build::Build;
 use crate::fields::{self, Given, Order, Places, Port, Read};
 use crate::files::{self, Idle, Proxies, Whole};
 use crate::interpolate::Variables;
@@ -62,6 +63,8 @@ pub struct Project {
     pub paths: BTreeMap<String, PathUse>,
     /// When a deploy asks the registry for each service's image, where the file says so.
     pub pulls: BTreeMap<ServiceName, PullPolicy>,
+    /// How to build the image of each service that has `build`, and of the inactive services that those need.
+    pub builds: BTreeMap<ServiceName, Build>,
     /// What the author should know of a file that is accepted, sorted by place.
     pub warnings: Vec<Problem>,
 }
@@ -94,8 +97,10 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let mut log = Log::new(source.file);
     let folder = beside.folder.map(ToString::to_string);
     let found = files::read(source, beside, variables, reader, &mut log);
-    let project = found.and_then(|Whole { root, stack, idle, paths }| {
-        Some((document(&root, &files::named(stack, variables), &idle, &mut log)?, paths))
+    let project = found.and_then(|whole| {
+        let builds = fields::builds(&whole, &mut log);
+        let Whole { root, stack, idle, paths, .. } = whole;
+        Some((document(&root, &files::named(stack, variables), &idle, &mut log)?, paths, builds))
     });
     if project.is_none() && log.is_clean() {
         let remedy = "add 'services:' with at least one service";
@@ -104,11 +109,11 @@ pub fn parse_with<Content: Into<Vec<u8>>>(
     let clean = log.is_clean();
     let (errors, warnings) = log.finish();
     match project {
-        Some(((name, (services, uncounted), waves, pulls), paths)) if clean => {
+        Some(((name, (services, uncounted), waves, pulls), paths, builds)) if clean => {
             let stated = services.iter().filter(|(_, (_, policy))| *policy != RolloutPolicy::default());
             let policies = stated.map(|(name, (_, policy))| (name.clone(), *policy)).collect();
             let services = services.into_iter().map(|(name, (service, _))| (name, service)).collect();
-            Ok(Project { name, folder, services, uncounted, waves, policies, paths, pulls, warnings })
+            Ok(Project { name, folder, services, uncounted, waves, policies, paths, pulls, builds, warnings })
         }
         Some(_) | None => Err(errors),
     }

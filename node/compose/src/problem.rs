@@ -144,6 +144,18 @@ impl<'a> Log<'a> {
         self.warnings.iter().any(|(at, _)| *at == mark)
     }
 
+    /// How many errors there are so far.
+    pub(crate) const fn error_count(&self) -> usize {
+        self.errors.len()
+    }
+
+    /// Turns all errors after the first `count` into warnings, each of which ends with `outcome`.
+    pub(crate) fn soften_errors(&mut self, count: usize, outcome: &str) {
+        for (mark, problem) in self.errors.drain(count..) {
+            self.warnings.push((mark, Problem { what: format!("{}, {outcome}", problem.what), ..problem }));
+        }
+    }
+
     pub(crate) fn is_clean(&self) -> bool {
         self.errors.is_empty()
     }

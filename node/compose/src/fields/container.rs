@@ -272,7 +272,7 @@ fn tmpfs(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, String
     (!found.is_empty()).then_some(found)
 }
 
-fn ulimits(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, Ulimit>> {
+pub(super) fn ulimits(value: &Value<'_>, log: &mut Log<'_>) -> Option<BTreeMap<String, Ulimit>> {
     let mut found = BTreeMap::new();
     for member in value.map(log, "write 'nofile: 65536' lines")? {
         if !is_among(member.name, ULIMITS) {
@@ -345,7 +345,7 @@ fn logging(value: &Value<'_>, log: &mut Log<'_>) -> Option<Logging> {
     (found != Logging::default()).then_some(found)
 }
 
-fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
+pub(super) fn hosts(value: &Value<'_>, log: &mut Log<'_>) -> Option<Vec<String>> {
     let mut found = Vec::new();
     let mut add = |name: &str, address: &str, at: &Value<'_>, log: &mut Log<'_>| {
         let address = address.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(address);

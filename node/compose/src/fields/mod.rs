@@ -1,6 +1,7 @@
 //! What each key of a service means, one module a theme; [`mod@service`] is where they meet.
 
 mod amounts;
+mod build;
 mod container;
 mod depends;
 mod deploy;
@@ -27,6 +28,7 @@ mod volumes;
 mod waves;
 mod workload;
 
+pub(crate) use build::builds;
 pub(crate) use depends::Order;
 pub(crate) use networks::Networks;
 pub(crate) use peers::link_peers;

@@ -41,9 +41,10 @@ fn policy(service: &Entry, log: &mut Log<'_>) -> Option<PullPolicy> {
     let value = value?;
     match text? {
         "" | "never" => None,
+        "build" if service.value.get("build").is_some() => None,
         "build" => {
-            let what = "dunlin builds no images, so each node needs this one already";
-            log.warn(value.mark(), &value.path, what, "build or load it on the nodes, or remove the key to pull it");
+            let what = "the service has no 'build', so its image is neither built nor pulled";
+            log.warn(value.mark(), &value.path, what, "add 'build', or remove the key to pull the image");
             None
         }
         "always" => Some(PullPolicy::Always),

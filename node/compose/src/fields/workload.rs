@@ -78,16 +78,11 @@ pub(crate) fn workload(
     }
 }
 
-/// `build`: dunlin pulls the `image` beside it instead, and refuses a service without one.
+/// Refuses a service whose only source of an image is an empty `build`.
 fn check_build(service: &Member<'_>, has_image: bool, log: &mut Log<'_>) {
-    let Some(build) = service.value.node.entries().iter().find(|entry| entry.key == "build") else { return };
-    let path = format!("{}.build", service.value.path);
-    if !has_image {
-        let remedy = "add 'image: REGISTRY/NAME', then run docker compose build --push";
-        log.error(build.mark, &path, "dunlin does not build images yet", remedy);
-    } else if !build.value.is_null() {
-        let remedy = "push the image after each change: docker compose build --push";
-        log.warn_once(build.mark, &path, "'build' is ignored, and nodes pull the 'image'", remedy);
+    if let Some(build) = service.value.node.entries().iter().find(|entry| entry.key == "build" && !has_image) {
+        let path = format!("{}.build", service.value.path);
+        log.error(build.mark, &path, "'build' is empty", "name the folder with the Dockerfile, as in 'build: .'");
     }
 }
 

@@ -16,7 +16,7 @@ use crate::value::{Look, look};
 /// A command is one thing, though it is a list; null takes it away.
 const WHOLE: [&str; 3] = ["command", "entrypoint", "test"];
 /// Names with values, in a mapping or in a list of `NAME=value`.
-const PAIRS: [&str; 4] = ["annotations", "environment", "labels", "sysctls"];
+const PAIRS: [&str; 7] = ["additional_contexts", "annotations", "args", "environment", "labels", "ssh", "sysctls"];
 /// A text that stands for a list of one.
 const SOME: [&str; 5] = ["dns", "dns_search", "env_file", "label_file", "tmpfs"];
 

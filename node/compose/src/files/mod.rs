@@ -6,9 +6,10 @@
 //! together and how deep they lead is bounded: whatever they say, reading them ends soon.
 //!
 //! Reading order: `texts`, `extends`, `merge` (one service over another), `listed` (`env_file` and `label_file`),
-//! `include`, `contents` (`configs` and `secrets`), `canonical`, `proxy`.
+//! `include`, `contents` (`configs` and `secrets`), `build`, `canonical`, `proxy`.
 
 mod binds;
+mod build;
 mod canonical;
 mod contents;
 mod extends;
@@ -19,7 +20,7 @@ mod proxy;
 mod seccomp;
 mod texts;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -102,6 +103,10 @@ pub(crate) struct Whole {
     /// The stack's name, if anything says it.
     pub(crate) stack: Option<String>,
     pub(crate) idle: Idle,
+    /// The services that are not to run. A build may need the image of one.
+    pub(crate) idle_services: Vec<Entry>,
+    /// The services that have `build` and got the default name of their image.
+    pub(crate) default_images: BTreeSet<String>,
     pub(crate) paths: PathUses,
 }
 
@@ -132,18 +137,26 @@ pub(crate) fn read(
     let folder = beside.folder.unwrap_or_else(|| folder(source.file));
     let layers = documents.into_iter().map(|(path, document)| files.layer(path, folder, document, &scope, log));
     let layers: Vec<Layer> = layers.collect();
-    let services = files.application(&layers, &scope, log);
+    let mut services = files.application(&layers, &scope, log);
+    let default_images = build::name_images(&mut services, stack.as_deref());
     let mut root = layers.into_iter().reduce(Layer::merge)?.root;
     if let Kind::Map(entries) = &mut root.kind {
         entries.extend(name);
     }
     // Without services, or with something else in their place, it stays as it is for whoever reads it.
     let Some(first) = services.first().map(|service| service.mark) else {
-        return Some(Whole { root, stack, idle: Idle::new(), paths: files.paths });
+        return Some(Whole {
+            root,
+            stack,
+            idle: Idle::new(),
+            idle_services: Vec::new(),
+            default_images,
+            paths: files.paths,
+        });
     };
-    let (mut services, idle): (Vec<Entry>, Vec<Entry>) =
+    let (mut services, idle_services): (Vec<Entry>, Vec<Entry>) =
         services.into_iter().partition(|one| files.is_active(one, log));
-    let idle = idle.iter().map(profiled).collect();
+    let idle = idle_services.iter().map(profiled).collect();
     let mark = root.take("services").map_or(first, |entry| entry.value.mark);
     for service in &mut services {
         canonical::canonicalize(&mut service.value);
@@ -168,7 +181,7 @@ pub(crate) fn read(
             entries.push(Entry { key: key.to_string(), mark, value: Node { mark: below, kind: Kind::Map(of) } });
         }
     }
-    Some(Whole { root, stack, idle, paths: files.paths })
+    Some(Whole { root, stack, idle, idle_services, default_images, paths: files.paths })
 }
 
 /// The name of a service that has profiles, and the first of these.
@@ -200,6 +213,7 @@ impl Files<'_> {
             services = merge::services(services, own);
         }
         for service in &mut services {
+            build::add_default_context(&mut service.value, layers.first().map_or("", |layer| &layer.folder));
             // Files of what does not run need not be there.
             if self.is_active(service, log) {
                 self.listed(service, scope, log);
@@ -327,6 +341,7 @@ impl Files<'_> {
         let keys = services.flat_map(|entry| entry.value.entries_mut()).flat_map(|entry| entry.value.entries_mut());
         for entry in keys {
             match entry.key.as_str() {
+                "build" => build::normalize(&mut entry.value, &from_here, scope.variables),
                 "env_file" | "label_file" => rebase(&mut entry.value, &from_here),
                 "security_opt" => seccomp::rebase_profiles(&mut entry.value, &from_here),
                 "volumes" => binds::resolve(&mut entry.value, &whole, &mut self.paths),

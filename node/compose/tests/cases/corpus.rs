@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use dunlin_compose::{Build, BuildContext, Dockerfile};
 use dunlin_gossip::model::{ContainerOption, Image, Mount, MountSource, StackName, Until, VolumeName};
 use serde_json::{Value, json};
 
@@ -13,11 +14,8 @@ use super::*;
 
 /// Where the reference saw each project.
 const PROJECT: &str = "/project";
-/// The override file that gives an image to each service with `build` alone.
-const IMAGES: &str = "/project/images.yaml";
 /// Keys of the model that dunlin's specification does not hold, or holds in another form that other tests check.
-const NOT_COMPARED: [&str; 7] =
-    ["build", "container_name", "expose", "networks", "platform", "profiles", "pull_policy"];
+const NOT_COMPARED: [&str; 6] = ["container_name", "expose", "networks", "platform", "profiles", "pull_policy"];
 
 type Facts = BTreeSet<String>;
 
@@ -52,8 +50,7 @@ fn read_project(folder: &Path, extra: &BTreeMap<String, String>) -> Result<Proje
     let given = [("HOME", "/root"), ("PWD", PROJECT), ("COMPOSE_PROFILES", "*"), ("COMPOSE_PROJECT_NAME", "proj")];
     let given = |key: &str| BTreeMap::from(given).get(key).map(ToString::to_string);
     let dotenv = dunlin_compose::dotenv(&[Source { file: ".env", text: &text_of("/project/.env") }], &given)?.variables;
-    let mut files = compose_files(folder);
-    files.extend(extra.contains_key(IMAGES).then(|| IMAGES.to_owned()));
+    let files = compose_files(folder);
     let (source, beside) = (Source { file: &files[0], text: &text_of(&files[0]) }, Beside::default());
     parse_with(
         source,
@@ -106,6 +103,7 @@ fn expected_facts(service: &Value, model: &Value) -> Facts {
                 let unset = members(value).filter(|(_, value)| value.is_null()).map(|(name, _)| name.clone());
                 unset.chain(pairs(value)).collect()
             }
+            "build" => expected_build(value),
             "labels" | "sysctls" => pairs(value),
             "ports" => each(&|port| {
                 let published = Some(text(&port["published"])).filter(|published| published != "0").unwrap_or_default();
@@ -139,6 +137,28 @@ fn expected_facts(service: &Value, model: &Value) -> Facts {
         facts.extend(found.iter().filter(|fact| !fact.is_empty()).map(|fact| format!("{key}: {fact}")));
     }
     facts.extend(expected_deploy(service));
+    facts
+}
+
+fn expected_build(build: &Value) -> Vec<String> {
+    let facts = members(build).flat_map(|(key, value)| {
+        let found = if value.is_string() { vec![text(value)] } else { [words(value), pairs(value)].concat() };
+        found.into_iter().map(move |fact| format!("{key} {fact}"))
+    });
+    facts.collect()
+}
+
+fn actual_build(build: &Build) -> Vec<String> {
+    let (BuildContext::Folder(context) | BuildContext::Address(context)) = &build.context else { panic!("{build:?}") };
+    let dockerfile = match &build.dockerfile {
+        Dockerfile::Default => "dockerfile Dockerfile".to_owned(),
+        Dockerfile::Path(path) => format!("dockerfile {path}"),
+        Dockerfile::Inline(text) => format!("dockerfile_inline {text}"),
+    };
+    let mut facts = vec![format!("context {context}"), dockerfile];
+    facts.extend(build.target.iter().map(|target| format!("target {target}")));
+    facts.extend(build.args.iter().map(|(name, value)| format!("args {name}={value}")));
+    facts.extend(build.cache_from.iter().map(|cache| format!("cache_from {cache}")));
     facts
 }
 
@@ -288,30 +308,23 @@ fn engine_name(name: &str) -> String {
     VolumeName::meant(name, &stack).to_string()
 }
 
-/// Compares one project with its model. Returns the differences, and whether it needed image names.
+/// Compares one project with its model. Returns the differences, and whether it has `build`.
 fn compare(folder: &Path) -> (Vec<String>, bool) {
     let mut model: Value =
         serde_json::from_slice(&fs::read(folder.join("expected.json")).expect("a model")).expect("JSON");
     // The folders lack the files of their configs and secrets, which `docker compose config` does not open.
     let files = members(&model["configs"]).chain(members(&model["secrets"])).filter_map(|(_, of)| of.get("file"));
-    let mut extra: BTreeMap<String, String> = files.map(|file| (text(file), "text".to_owned())).collect();
-    let built = members(&model["services"]).filter(|(_, service)| service.get("image").is_none());
-    let built: BTreeMap<String, Value> = built.map(|(name, _)| (name.clone(), json!({"image": "built"}))).collect();
-    let mut differences = Vec::new();
-    if !built.is_empty() {
-        let refused: Facts =
-            read_project(folder, &extra).err().into_iter().flatten().map(|problem| problem.key).collect();
-        if refused != built.keys().map(|name| format!("services.{name}.build")).collect() {
-            differences.push(format!("refused for {refused:?}, not for 'build' alone"));
+    let extra: BTreeMap<String, String> = files.map(|file| (text(file), "text".to_owned())).collect();
+    for (name, service) in model["services"].as_object_mut().into_iter().flatten() {
+        // The model leaves out the name that Compose gives a built image.
+        if service.get("image").is_none() {
+            service["image"] = json!(format!("proj-{name}"));
         }
-        built.keys().for_each(|name| model["services"][name]["image"] = json!("built"));
-        extra.insert(IMAGES.to_owned(), json!({"services": built}).to_string());
     }
     match read_project(folder, &extra) {
-        Ok(project) => differences.extend(differences_of(&project, &model)),
-        Err(problems) => differences.extend(problems.iter().map(ToString::to_string)),
+        Ok(project) => (differences_of(&project, &model), !project.builds.is_empty()),
+        Err(problems) => (problems.iter().map(ToString::to_string).collect(), false),
     }
-    (differences, !built.is_empty())
 }
 
 fn differences_of(project: &Project, model: &Value) -> Vec<String> {
@@ -322,6 +335,9 @@ fn differences_of(project: &Project, model: &Value) -> Vec<String> {
     for (name, service) in &project.services {
         let has_restart = expected.iter().any(|fact| fact.starts_with(&format!("{name}: restart: ")));
         actual.extend(actual_facts(service, has_restart).iter().map(|fact| format!("{name}: {fact}")));
+    }
+    for (name, build) in &project.builds {
+        actual.extend(actual_build(build).iter().map(|fact| format!("{name}: build: {fact}")));
     }
     let missing = expected.difference(&actual).map(|fact| format!("only Compose has {fact}"));
     missing.chain(actual.difference(&expected).map(|fact| format!("only dunlin has {fact}"))).collect()
@@ -335,12 +351,12 @@ fn projects_that_compose_accepts_have_same_meaning() {
     assert!(folders.len() >= 50, "only {} projects", folders.len());
     let (mut differences, mut with_build) = (Vec::new(), 0);
     for folder in &folders {
-        let (found, needs_images) = compare(folder);
+        let (found, has_build) = compare(folder);
         differences.extend(found.iter().map(|difference| format!("{}: {difference}", folder.display())));
-        with_build += usize::from(needs_images);
+        with_build += usize::from(has_build);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    println!("{} projects have the same meaning, {with_build} of them once their images are named", folders.len());
+    println!("{} projects have the same meaning, {with_build} of them with build", folders.len());
 }
 
 #[test]

@@ -41,7 +41,6 @@ fn other_spelling_means_the_same_without_warning() {
 #[test]
 fn nearest_meaning_costs_one_warning() {
     for (written, meant, warning) in [
-        ("build: .", "", "'build' is ignored"),
         (
             "deploy: {placement: {constraints: [node.role == manager, node.role!=worker]}}",
             "",
@@ -73,16 +72,9 @@ fn nearest_meaning_costs_one_warning() {
 
 #[test]
 fn same_warning_of_several_services_comes_once_at_first_place() {
-    let warnings = good("version: '3'\nservices:\n  b: {image: i, build: .}\n  a: {image: j, build: .}\n").warnings;
-    assert_eq!(warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(), ["services.b.build"]);
-}
-
-#[test]
-fn build_without_image_is_refused_for_that_alone() {
-    for build in ["build: .", "build:"] {
-        let body = format!("{build}\ncommand: a | b\nports: ['80:8080']\nvolumes: [/data]\ncap_add: [NET_ADMIN]");
-        check_text(&wrap(&body), &["3:5: services.s.build: dunlin does not build images yet"]);
-    }
+    let warnings =
+        good("version: '3'\nservices:\n  b: {image: i, working_dir: b}\n  a: {image: j, working_dir: a}\n").warnings;
+    assert_eq!(warnings.iter().map(|warning| warning.key.as_str()).collect::<Vec<_>>(), ["services.b.working_dir"]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One line a fact: what a file must say, or be told, with the exact place.
 
+mod build;
 mod containers;
 mod contents;
 mod corpus;

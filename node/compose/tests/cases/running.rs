@@ -52,7 +52,6 @@ fn commands() {
     check_text(&wrap("image: 'a b'"), &["3:12: services.s.image: \"a b\" is no reference"]);
     check_text(&wrap("image: 1.29"), &["3:12: services.s.image: expected a text, found the number 1.29"]);
     check_text(&wrap("image: [a]"), &["3:12: services.s.image: expected a text, found a list"]);
-    check_text(&wrap("build: ."), &["3:5: services.s.build: dunlin does not build images yet"]);
     check_text(
         &wrap("image:\ncommand: x\nvolumes: [/a]\nrestart: x"),
         &["3:5: services.s.image: 'image' names nothing", "6:14: services.s.restart: \"x\" is no restart policy"],
