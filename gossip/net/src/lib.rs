@@ -35,6 +35,7 @@ mod socket;
 mod tls;
 mod token;
 mod twin;
+mod vault;
 mod vouch;
 
 pub use authority::{Authority, CERTIFICATE_LIFETIME, Credentials, certificate_end};
@@ -50,4 +51,5 @@ pub use request::{RecvHalf, SendHalf};
 pub use seal::{Opened, SealError, Sealer};
 pub use token::{JoinToken, TokenError};
 pub use twin::{Asking, Twin};
+pub use vault::VaultKey;
 pub use vouch::Voucher;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dunlin_core::contract::Problem;
-use dunlin_core::images::{Lookup, PullPolicy, Resolved, stored};
+use dunlin_core::images::{LocalImage, Lookup, PullPolicy, Resolved, stored};
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{Service, ServiceName, StackName};
 use futures_util::{StreamExt as _, stream};
@@ -54,6 +54,16 @@ pub(crate) async fn pin(
     let answers = stream::iter(pinning.lookups(services, policies)).map(answer).buffer_unordered(MAX_LOOKUPS);
     let answers: Vec<_> = answers.take_until(sleep(ALL_LOOKUPS)).collect().await;
     Ok(pinning.apply(services, policies, &answers.into_iter().flatten().collect()))
+}
+
+/// The digest that an image has in its registry; none if the registry lacks it or does not answer.
+pub(crate) async fn digest_in_registry(context: &Context, image: &str) -> Result<Option<String>, Problem> {
+    let (engines, lookup) =
+        (context.door.engines().await?, Lookup { image: image.to_owned(), local: LocalImage::Ignored });
+    Ok(match tokio::time::timeout(ALL_LOOKUPS, resolve(context, &engines, &lookup)).await {
+        Ok(Some(Resolved::Digest(digest))) => Some(digest),
+        Ok(Some(Resolved::Built) | None) | Err(_) => None,
+    })
 }
 
 /// The answer of the first engine that can be asked.

@@ -16,6 +16,7 @@ pub mod identity;
 mod images;
 pub mod keeper;
 pub mod network;
+mod registries;
 mod run;
 pub mod settings;
 mod shutdown;

@@ -39,6 +39,7 @@ use crate::identity::certificates::Custody;
 use crate::identity::join::{Certifier, Newcomer};
 use crate::identity::seeds;
 use crate::network::{Network, Report};
+use crate::registries::Keyring;
 use crate::status::counters::Watch;
 use crate::status::events::EventLog;
 use crate::watchdog::Pulse;
@@ -76,6 +77,7 @@ enum Pending {
 pub(crate) struct Agent {
     pub(crate) me: NodeId,
     pub(crate) custody: Custody,
+    pub(crate) keyring: Keyring,
     pub(crate) node: Node,
     pub(crate) net: Net,
     pub(crate) disk: Disk,
@@ -115,6 +117,7 @@ impl Agent {
         let mut agent = Self {
             me,
             custody,
+            keyring: Keyring::new(&net.credentials().authority),
             node,
             net,
             disk,
@@ -131,6 +134,7 @@ impl Agent {
             out: first,
             end: None,
         };
+        agent.refresh_logins();
         agent.drain();
         agent.names.publish(agent.node.has_come_up());
         agent
@@ -199,7 +203,10 @@ impl Agent {
             Wake::Api(call) => self.on_call(call),
             Wake::Disk(progress) => self.on_disk(progress),
             Wake::Deadline => self.handle(Input::Deadline),
-            Wake::Custody => self.look_after_certificates(),
+            Wake::Custody => {
+                self.look_after_certificates();
+                self.reseal_overdue_logins();
+            }
             Wake::Handed(handed) => self.on_handed(&handed),
             Wake::Signal(name) => {
                 tracing::info!("{name}: the agent stops; what it started runs on");
@@ -301,6 +308,8 @@ impl Agent {
             Call::Pinning(stack, back) => drop(back.send(Pinning::new(self.node.view(), &stack, clock::wall()))),
             Call::ImagesInUse(back) => drop(back.send(images::in_use(self.node.view()))),
             Call::StoreFacts(back) => drop(back.send(images::stored::StoreFacts::new(self.node.view()))),
+            Call::Engines(back) => drop(back.send(images::engines(self.node.view()))),
+            Call::Registries(back) => drop(back.send(self.keyring.rows())),
             Call::Doctor(back) => drop(back.send(self.examine())),
             Call::Rotate(back) => drop(back.send(self.rotate_for_operator())),
             Call::Events(back) => drop(back.send(self.events.follow())),
@@ -312,6 +321,11 @@ impl Agent {
         self.next_request += 1;
         self.pending.insert(id, who);
         self.handle(Input::Request(id, asker, Box::new(request)));
+    }
+
+    /// Makes a request whose reply nobody reads.
+    pub(crate) fn request_unattended(&mut self, request: Request) {
+        self.request(Pending::Api(oneshot::channel().0), Asker::default(), request);
     }
 
     fn on_reply(&mut self, id: RequestId, reply: Reply) {
@@ -345,6 +359,8 @@ impl Agent {
             self.end = Some(End::Poisoned { record, why });
             return;
         }
+        // Before the outputs: one of them may start a pull.
+        self.refresh_logins();
         // A reply may lead to the next input, whose outputs then come after all of these.
         let mut later = Vec::new();
         for output in out.list.drain(..) {

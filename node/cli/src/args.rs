@@ -10,6 +10,7 @@ mod logs;
 mod network;
 mod node;
 mod project;
+mod registry;
 mod replicas;
 mod rollout;
 mod run;
@@ -24,7 +25,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 pub(crate) use ask::{Explain, Plan, Whatif};
-pub(crate) use deploy::{Deploy, StackSource};
+pub(crate) use deploy::{BuildFlags, Deploy, StackSource};
 pub(crate) use dns::{BenchServer, Dns, DnsQuery};
 pub(crate) use exec::Exec;
 pub(crate) use foreign::hinted;
@@ -33,6 +34,7 @@ pub(crate) use logs::Logs;
 pub(crate) use network::Network;
 pub(crate) use node::{Labels, Node, OrderOptions};
 pub(crate) use project::ProjectOptions;
+pub(crate) use registry::{Registry, RegistryLogin};
 pub(crate) use replicas::{Restart, Scale};
 pub(crate) use rollout::{History, Rollback, Rollout, RolloutStatus};
 pub(crate) use run::Run;
@@ -148,6 +150,9 @@ pub(crate) enum Command {
     /// Images that nodes store and pass to each other, without a registry
     #[command(subcommand)]
     Image(Image),
+    /// Log the cluster in to private image registries
+    #[command(subcommand)]
+    Registry(Registry),
     /// Show the service network: Compose networks, their members, and the hosts' subnets
     #[command(subcommand)]
     Network(Network),

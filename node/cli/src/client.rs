@@ -45,6 +45,7 @@ impl Asked {
             "conflicts" => "dunlin conflicts",
             "images" => "dunlin image ls",
             "nodes" => "dunlin nodes",
+            "registries" => "dunlin registry ls",
             "tokens" => "dunlin token ls",
             "volumes" => "dunlin volume ls",
             _ => "dunlin services",

@@ -83,6 +83,10 @@ pub(crate) fn row(cluster: Snapshot<'_>, winner: &Record, siblings: &[Record]) -
     if matches!(winner.id().kind, Kind::NETWORK_POOLS | Kind::VIRTUAL_ADDRESS | Kind::RESTING_SUBNET) {
         return None;
     }
+    // The later login wins, and no listing shows a sealed password.
+    if winner.id().kind == Kind::REGISTRY_LOGIN {
+        return None;
+    }
     let merged = match winner.id().kind {
         Kind::NODE_ORDERS => merged_orders(siblings).map(ordered),
         Kind::ROLLOUT => {

@@ -122,17 +122,11 @@ impl Pinning {
     /// Reads what a stack runs now.
     #[must_use]
     pub fn new(view: &View, stack: &StackName, now: Wall) -> Self {
-        let has_engine = |node: &NodeId| {
-            let header = view.nodes().get(node).and_then(|known| known.header.as_deref());
-            view.stands(*node) && header.is_some_and(|header| header.drivers.contains(&DriverKind::Docker))
-        };
-        let mut engines: Vec<NodeId> = view.nodes().keys().copied().filter(has_engine).collect();
-        engines.sort_by_key(|node| *node != view.me());
         let running = view
             .services_of(stack)
             .filter_map(|(key, force)| Some((key.service.clone(), container(&force.service.spec)?.image.clone())));
         let last_deploy = view.stacks().get(stack).map(|(_, manifest)| manifest.deployed.wall()).unwrap_or_default();
-        Self { engines, running: running.collect(), last_deploy, now }
+        Self { engines: engines(view), running: running.collect(), last_deploy, now }
     }
 
     /// The questions that this deploy needs answered.
@@ -219,6 +213,18 @@ impl Pinning {
         let kept = warning(kept, "no registry answers for", "the digest of the last deploy stays");
         by_tag.into_iter().chain(kept).collect()
     }
+}
+
+/// The live nodes that have a container engine, this node first.
+#[must_use]
+pub fn engines(view: &View) -> Vec<NodeId> {
+    let has_engine = |node: &NodeId| {
+        let header = view.nodes().get(node).and_then(|known| known.header.as_deref());
+        view.stands(*node) && header.is_some_and(|header| header.drivers.contains(&DriverKind::Docker))
+    };
+    let mut engines: Vec<NodeId> = view.nodes().keys().copied().filter(has_engine).collect();
+    engines.sort_by_key(|node| *node != view.me());
+    engines
 }
 
 fn container(spec: &ServiceSpec) -> Option<&Image> {

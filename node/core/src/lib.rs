@@ -35,6 +35,7 @@ mod nodes;
 pub mod placement;
 mod poison;
 pub mod query;
+pub mod registries;
 pub mod requests;
 mod rollout;
 mod snapshot;

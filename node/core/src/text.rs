@@ -48,6 +48,7 @@ pub fn register_text(id: &RecordId) -> String {
         Kind::VOTERS => "the list of voters".to_string(),
         Kind::FINISH => format!("end of {}", String::from_utf8_lossy(&id.key)),
         Kind::TOKEN => format!("token {}", hex(&id.key)),
+        Kind::REGISTRY_LOGIN => format!("login at {}", String::from_utf8_lossy(&id.key)),
         Kind::NODE_ORDERS => format!("orders of node {}", hex(&id.key)),
         Kind::VOLUME => format!("home of volume {}", String::from_utf8_lossy(&id.key)),
         _ => format!("{id:?}"),

@@ -20,6 +20,7 @@ use dunlin_names::Zone;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use super::queue::CallQueue;
+use super::types::registry::RegistryRow;
 use crate::api::exec_events::Wanted;
 use crate::identity::seeds::Searchers;
 use crate::status::doctor::Examined;
@@ -156,6 +157,10 @@ pub(crate) enum Call {
     ImagesInUse(oneshot::Sender<BTreeSet<String>>),
     /// What the image store needs to know of the cluster.
     StoreFacts(oneshot::Sender<StoreFacts>),
+    /// The live nodes that have a container engine, this node first.
+    Engines(oneshot::Sender<Vec<NodeId>>),
+    /// The logins at registries.
+    Registries(oneshot::Sender<Vec<RegistryRow>>),
     /// What goes wrong here.
     Doctor(oneshot::Sender<Examined>),
     /// A new authority shall be made.
@@ -274,6 +279,14 @@ impl Door {
 
     pub(crate) async fn store_facts(&self) -> Result<StoreFacts, Problem> {
         self.ask(Call::StoreFacts).await
+    }
+
+    pub(crate) async fn engines(&self) -> Result<Vec<NodeId>, Problem> {
+        self.ask(Call::Engines).await
+    }
+
+    pub(crate) async fn registries(&self) -> Result<Vec<RegistryRow>, Problem> {
+        self.ask(Call::Registries).await
     }
 
     pub(crate) async fn examine(&self) -> Result<Examined, Problem> {

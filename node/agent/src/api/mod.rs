@@ -16,6 +16,7 @@ mod orders;
 pub(crate) mod queue;
 pub(crate) mod read;
 mod refusal;
+mod registries;
 pub(crate) mod relay;
 mod restart;
 mod routes;

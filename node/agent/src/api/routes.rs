@@ -33,6 +33,7 @@ use super::one_service;
 use super::openapi;
 use super::orders;
 use super::refusal::{refuse, refuse_unknown};
+use super::registries;
 use super::restart;
 use super::table::Route;
 use super::trust;
@@ -114,6 +115,10 @@ where
             Route::SetNetworkPool => network::set_pool(&context, &by, query.text("range")).await,
             Route::RotateAuthority => trust::rotate(&context, &by).await,
             Route::NewToken => new_token(&context, &by, parse(&collect(body).await?)?).await,
+            Route::Registries => json(StatusCode::OK, &context.door.registries().await?),
+            Route::RegistryLogin => registries::login(&context, &by, parse(&collect(body).await?)?).await,
+            Route::RegistryLogout => registries::logout(&context, &by, id).await,
+            Route::RegistryDigest => registries::digest(&context, query.text("image")).await,
             Route::RemoveToken => remove_token(&context, &by, id).await,
             Route::RemoveVolume => volumes::remove(&context, &by, id, query.flag("forget")?).await,
             Route::HouseVolume => volumes::moved(&context, &by, id, query.text("node"), query.flag("now")?).await,

@@ -5,6 +5,7 @@
 
 mod event;
 pub mod image;
+pub mod registry;
 
 use std::collections::BTreeMap;
 

@@ -234,6 +234,7 @@ impl Agent {
         self.handle(Input::Gossip(GossipInput::Facts(facts)));
         match self.custody.take(handed) {
             Ok(true) => {
+                self.keyring.switch_to(&self.net.credentials().authority);
                 let by = crate::api::read::name(&self.node, handed.by);
                 self.credentials_changed(TrustEvent::AuthorityReceived { from: by });
                 self.look_after_certificates();
@@ -248,7 +249,9 @@ impl Agent {
         let from = fingerprint(&self.net.credentials());
         let unavailable = |why: CustodyError| AgentProblem::Internal { error: why.to_string() };
         let rotated = self.custody.rotate().map_err(unavailable)?;
+        self.keyring.switch_to(&rotated.authority);
         self.credentials_changed(TrustEvent::AuthorityCreated);
+        self.reseal_logins();
         self.look_after_certificates();
         let tokens = self.node.view().tokens().keys().copied().collect();
         Ok(Rotated { from, to: fingerprint(&rotated), tokens })

@@ -26,11 +26,24 @@ pub(crate) struct StackSource {
     pub(crate) replace: bool,
 }
 
+/// When a deploy builds the images of services that have `build`. By default it builds those that are missing.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct BuildFlags {
+    /// Build every image that has a `build`, even if it exists
+    #[arg(long)]
+    pub(crate) build: bool,
+    /// Build no image, even if it is missing or its pull_policy is `build`
+    #[arg(long, conflicts_with = "build")]
+    pub(crate) no_build: bool,
+}
+
 /// `dunlin deploy`
 #[derive(Debug, Args)]
 pub(crate) struct Deploy {
     #[command(flatten)]
     pub(crate) source: StackSource,
+    #[command(flatten)]
+    pub(crate) builds: BuildFlags,
     /// Wait until every replica is ready and every job complete; exits 1 if a job has failed. Ctrl-C ends only the waiting
     #[arg(long)]
     pub(crate) wait: bool,

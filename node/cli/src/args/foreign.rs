@@ -5,14 +5,15 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 
 /// Each with what to type instead.
-const INSTEAD: [(&str, &str); 8] = [
+const INSTEAD: [(&str, &str); 9] = [
     ("up", "`dunlin deploy` runs what a Compose file says"),
     ("down", "`dunlin rm STACK` stops a stack and keeps its volumes"),
     ("stop", "`dunlin scale SERVICE=0` stops a service, `dunlin rm STACK` a whole stack"),
     ("kill", "`dunlin scale SERVICE=0` stops a service, `dunlin rm STACK` a whole stack"),
     ("start", "`dunlin scale SERVICE=N` starts a service that has no replicas"),
     ("config", "`dunlin plan` checks a Compose file, and says what a deploy of it would do"),
-    ("build", "images are built and pushed elsewhere; `dunlin deploy` has them pulled"),
+    ("build", "`dunlin deploy --build` builds the images and runs them"),
+    ("login", "`dunlin registry login HOST` logs all nodes in to a registry"),
     ("pull", "`dunlin deploy` has images pulled where they are needed"),
 ];
 

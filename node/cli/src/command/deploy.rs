@@ -8,7 +8,7 @@ use dunlin_compose::Project;
 use dunlin_core::contract::{Ack, DeployOptions};
 
 use super::awaited::Awaited;
-use super::{Done, image, local_paths, project, secret, write};
+use super::{Done, build, image, local_paths, project, secret, write};
 use crate::args::{Deploy, StackSource};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -16,6 +16,8 @@ use crate::failure::Failure;
 pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     let (stack, mut project) = read_project(&args.source)?;
     secret::require_values(&project)?;
+    print_warnings(&mut project);
+    build::build_images(client, &mut project, args.builds)?;
     image::push_local_images(client, &mut project)?;
     let started = Instant::now();
     let awaited = args.wait.then(|| Awaited::new(&stack, &project));
@@ -39,11 +41,14 @@ pub(super) fn read_project(source: &StackSource) -> Result<(String, Project), Fa
     project::read(&source.file, &source.project, source.stack.as_ref(), &source.profile)
 }
 
+/// Prints the project's warnings that are not printed yet.
+fn print_warnings(project: &mut Project) {
+    project.warnings.drain(..).for_each(|warning| eprintln!("warning: {warning}"));
+}
+
 /// Prints the project's warnings, reads the paths that it mounts, and builds the request of a deploy or a plan.
-pub(super) fn build_body(stack: String, project: Project, source: &StackSource) -> Result<DeployBody, Failure> {
-    for warning in &project.warnings {
-        eprintln!("warning: {warning}");
-    }
+pub(super) fn build_body(stack: String, mut project: Project, source: &StackSource) -> Result<DeployBody, Failure> {
+    print_warnings(&mut project);
     let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
     let folder = folder.map(|folder| folder.display().to_string());
     Ok(DeployBody {
@@ -66,7 +71,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::args::Durability;
+    use crate::args::{BuildFlags, Durability};
     use crate::command::tests::agent;
 
     #[test]
@@ -98,6 +103,7 @@ mod tests {
         std::fs::write(&file, text).expect("a file");
         let args = Deploy {
             source: StackSource { file: vec![file], stack: Some("s".to_owned()), ..StackSource::default() },
+            builds: BuildFlags::default(),
             wait: true,
             activate: false,
             durability: Durability { ack: None, timeout: 60 },

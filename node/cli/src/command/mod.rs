@@ -3,6 +3,7 @@
 mod agent;
 mod ask;
 mod awaited;
+mod build;
 mod completions;
 mod conflicts;
 mod deploy;
@@ -22,6 +23,7 @@ mod node;
 mod order;
 mod output;
 pub(crate) mod project;
+mod registry;
 mod restart;
 mod rollout;
 mod run;
@@ -76,6 +78,7 @@ pub(crate) fn run(typed: Typed) -> Done {
         Command::Network(args) => network::run(&client, &args),
         Command::Image(args) => image::run(&client, &args),
         Command::Volume(args) => volume::run(&client, &args),
+        Command::Registry(args) => registry::run(&client, &args),
         Command::Secret(args) => secret::run(&args),
         Command::Conflicts(args) => conflicts::run(&client, &args),
         Command::Node(args) => node::run(&client, &args, &data_dir),

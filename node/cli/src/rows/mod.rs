@@ -224,6 +224,14 @@ read::rows! {
         mounted_by: Vec<String>,
     }
 
+    /// A row of `GET /v1/registries`.
+    struct RegistryRow from types::registry::RegistryRow {
+        registry: String,
+        username: String,
+        since_ms: u64,
+        usable: bool,
+    }
+
     /// A row of `GET /v1/tokens`.
     struct TokenRow from query::TokenRow {
         id: String,

@@ -24,7 +24,7 @@ pub use input::{AtHand, Input, NodeConfig, RouteReport};
 pub use output::{Output, Outputs};
 pub use problem::{
     AgentProblem, ImageProblem, Message, NetworkProblem, NodeProblem, Problem, ProblemCode, ProblemKind,
-    RequestProblem, ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
+    RegistryProblem, RequestProblem, ServiceProblem, StackProblem, TokenProblem, VolumeProblem,
 };
 pub use request::{
     Ack, Admission, DeployOptions, OrderEdit, Reply, Request, RequestId, RolloutOrder, UNNAMED_RUN, Written,

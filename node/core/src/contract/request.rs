@@ -8,8 +8,8 @@ use alloc::vec::Vec;
 use dunlin_gossip::hlc::Hlc;
 use dunlin_gossip::id::NodeId;
 use dunlin_gossip::model::{
-    Mode, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint, TaintEffect,
-    Token, TokenId, VolumeName, Waves,
+    Mode, RegistryLogin, RevisionId, RolloutPolicy, RosterEntry, Service, ServiceKey, ServiceName, StackName, Taint,
+    TaintEffect, Token, TokenId, VolumeName, Waves,
 };
 use dunlin_gossip::time::Duration;
 use dunlin_gossip::wire::RecordId;
@@ -239,6 +239,13 @@ pub enum Request {
     SetNetworkPool {
         /// The range for both pools.
         range: Ipv4Net,
+    },
+    /// Log all nodes in to an image registry, or out.
+    SetRegistryLogin {
+        /// The registry's host.
+        registry: String,
+        /// The sealed login; none logs out.
+        login: Option<RegistryLogin>,
     },
     /// Say goodbye to the flock (an orderly shutdown of the node, not of the agent).
     Leave,

@@ -34,6 +34,7 @@ use crate::engine::Node;
 use crate::forecast;
 use crate::lease;
 use crate::nodes::{roster, tokens};
+use crate::registries;
 use crate::requests::ack::{Acks, Keep, WriteWait, is_there};
 use crate::snapshot::Batch;
 use crate::text::{listed, node_name};
@@ -140,6 +141,10 @@ impl Node {
                 self.write(quiet(), batch, Keep { ack, timeout }, now, wall)
             }
             Request::SetNetworkPool { range } => self.write(quiet(), self.pool_change(range, wall)?, SOON, now, wall),
+            Request::SetRegistryLogin { registry, login } => {
+                let batch = registries::set_login(self.gossip.state(), &registry, login.as_ref())?;
+                self.write(quiet(), batch, SOON, now, wall)
+            }
             Request::Leave => self.leave(id, now),
         }
     }

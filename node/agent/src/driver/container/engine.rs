@@ -8,6 +8,7 @@ mod bindings;
 mod bounds;
 mod digests;
 mod image_env;
+mod logins;
 mod patience;
 mod pulls;
 mod raw;
@@ -66,6 +67,7 @@ pub(in crate::driver) struct Engine {
     host: String,
     seen: Mutex<Seen>,
     pulls: Pulls,
+    logins: logins::Logins,
     publish_on: PublishOn,
     /// The GPUs of this host, by number.
     gpus: Vec<Gpu>,
@@ -154,6 +156,7 @@ impl Engine {
             host,
             seen,
             pulls,
+            logins: logins::Logins::default(),
             publish_on,
             gpus,
             resolvers,

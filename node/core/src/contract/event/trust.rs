@@ -1,4 +1,4 @@
-//! Events of kind `trust`: tokens, certificates and rejected peers.
+//! Events of kind `trust`: tokens, certificates, registry logins and rejected peers.
 
 use alloc::string::String;
 use core::fmt;
@@ -16,6 +16,10 @@ coded_enum! {
         "token-created" => TokenCreated { token: TokenId },
         /// The node removed a join token.
         "token-removed" => TokenRemoved { token: TokenId },
+        /// The node learned of a login at an image registry.
+        "registry-login" => RegistryLogin { registry: String, username: String },
+        /// The node learned of a logout from an image registry.
+        "registry-logout" => RegistryLogout { registry: String },
         /// The node rejected a connection.
         "peer-rejected" => PeerRejected { from: SocketAddr, error: String },
         /// This node was removed from the cluster, and its agent ends.
@@ -40,6 +44,8 @@ impl TrustEvent {
         match self {
             Self::TokenCreated { .. }
             | Self::TokenRemoved { .. }
+            | Self::RegistryLogin { .. }
+            | Self::RegistryLogout { .. }
             | Self::CertificateRenewed
             | Self::CertificateSwitched
             | Self::AuthorityRetired => NoticeLevel::Info,
@@ -54,6 +60,8 @@ impl fmt::Display for TrustEvent {
         match self {
             Self::TokenCreated { token } => write!(f, "token {:016x} created", token.0),
             Self::TokenRemoved { token } => write!(f, "token {:016x} removed", token.0),
+            Self::RegistryLogin { registry, username } => write!(f, "logged in to {registry} as {username}"),
+            Self::RegistryLogout { registry } => write!(f, "logged out of {registry}"),
             Self::PeerRejected { from, error } => write!(f, "turned away {from}: {error}"),
             Self::SelfRemoved { by } => {
                 f.write_str("this node was removed from the cluster")?;

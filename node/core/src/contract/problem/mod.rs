@@ -7,6 +7,7 @@ mod agent;
 mod image;
 mod network;
 mod node;
+mod registry;
 mod request;
 mod service;
 mod stack;
@@ -24,6 +25,7 @@ pub use agent::AgentProblem;
 pub use image::ImageProblem;
 pub use network::NetworkProblem;
 pub use node::NodeProblem;
+pub use registry::RegistryProblem;
 pub use request::RequestProblem;
 pub use service::ServiceProblem;
 pub use stack::StackProblem;
@@ -90,6 +92,8 @@ problem_subjects! {
     Node(NodeProblem),
     /// A join token.
     Token(TokenProblem),
+    /// A login at an image registry.
+    Registry(RegistryProblem),
     /// A volume.
     Volume(VolumeProblem),
     /// The service network.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bollard::Docker;
+use bollard::auth::DockerCredentials;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptionsBuilder};
 use dunlin_core::images::stored::StoredImage;
 use dunlin_core::images::{LocalImage, Lookup, Reference, Resolved, short_name};
@@ -25,8 +26,9 @@ const MAX_TAG_PREFIX: usize = 96;
 impl Drivers {
     /// The digest that a tag stands for; none if neither the engine nor its registry tells within [`LOOKUP`].
     pub async fn resolve_image(&self, lookup: &Lookup) -> Option<Resolved> {
-        let docker = self.shared.engine.client().ok()?;
-        let resolved = timeout(LOOKUP, resolve(&docker, lookup)).await;
+        let engine = &self.shared.engine;
+        let (docker, credentials) = engine.logins.authorize(engine.client().ok()?, &lookup.image);
+        let resolved = timeout(LOOKUP, resolve(&docker, lookup, credentials)).await;
         let resolved = resolved.unwrap_or_else(|_| Err(format!("no answer within {LOOKUP:?}")));
         resolved.inspect_err(|why| tracing::info!(image = lookup.image, why, "no registry tells the digest")).ok()
     }
@@ -52,7 +54,11 @@ impl Drivers {
     }
 }
 
-async fn resolve(docker: &Docker, Lookup { image, local }: &Lookup) -> Result<Resolved, String> {
+async fn resolve(
+    docker: &Docker,
+    Lookup { image, local }: &Lookup,
+    credentials: Option<DockerCredentials>,
+) -> Result<Resolved, String> {
     if *local != LocalImage::Ignored
         && let Ok(found) = docker.inspect_image(image).await
     {
@@ -64,7 +70,7 @@ async fn resolve(docker: &Docker, Lookup { image, local }: &Lookup) -> Result<Re
             Some(_) => {}
         }
     }
-    let found = docker.inspect_registry_image(image, None).await.map_err(|error| text(&error))?;
+    let found = docker.inspect_registry_image(image, credentials).await.map_err(|error| text(&error))?;
     found.descriptor.digest.map(Resolved::Digest).ok_or_else(|| "the answer has no digest".to_owned())
 }
 

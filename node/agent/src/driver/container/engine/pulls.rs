@@ -107,10 +107,10 @@ impl Engine {
             let text = format!("image {image} is not on this node, and its pull_policy forbids a pull: docker load it");
             return Err(StartFailure::Other(text));
         }
-        let (docker, name) = (self.client()?, reference(image));
+        let ((docker, credentials), name) = (self.logins.authorize(self.client()?, image), reference(image));
         let options = CreateImageOptionsBuilder::default().from_image(&name).build();
         let fetch = async move {
-            let mut progress = pin!(docker.create_image(Some(options), None, None));
+            let mut progress = pin!(docker.create_image(Some(options), None, credentials));
             loop {
                 match timeout(SILENT, progress.next()).await {
                     Ok(Some(Ok(_))) => {}
@@ -128,7 +128,7 @@ impl Engine {
             }
             // The remedy first: what registries say is long, and cut off.
             Ok(Err(why)) => format!(
-                "is not on this node and could not be pulled (check its name, or load it here with docker load): {why}"
+                "is not on this node and could not be pulled (check its name, or log in with dunlin registry login): {why}"
             ),
             Err(_) => "is still on its way to this node, which tries again later".to_owned(),
         };

@@ -2,6 +2,7 @@
 //!
 //! - Podman has the states `stopped`, `initialized` and others. The library fails on such a word, and loses the whole
 //!   answer with it. The answer is then fetched again, and the word is replaced by Docker's nearest.
+//! - The library has no call that checks a registry login.
 //! - Engines before Docker 25 read a MAC address from a field that the library no longer has.
 
 use std::io;
@@ -82,7 +83,14 @@ impl Engine {
         Ok(serde_json::from_value(with_known_state(container, "/State/Status"))?)
     }
 
-    async fn request(&self, docker: &Docker, method: Method, path: &str, body: String) -> Result<Value, Error> {
+    /// Sends JSON to the engine, and reads its answer.
+    pub(super) async fn request(
+        &self,
+        docker: &Docker,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<Value, Error> {
         let stream = UnixStream::connect(self.host.trim_start_matches("unix://")).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let request = Request::builder().method(method).uri(format!("/v{}/{path}", docker.client_version()));

@@ -1,0 +1,47 @@
+//! The documents of `/v1/registries`.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A password or an access token. No answer holds one.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct Password(pub String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
+
+/// `POST /v1/registries`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LoginBody {
+    /// The registry's host, with its port if it has one; `docker.io` for Docker Hub.
+    pub registry: String,
+    /// The user's name, or `<token>` if the password is an identity token.
+    pub username: String,
+    /// The password.
+    pub password: Password,
+}
+
+/// A row of `GET /v1/registries`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RegistryRow {
+    /// The registry's host.
+    pub registry: String,
+    /// The user's name.
+    pub username: String,
+    /// When the login was made, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// False if the node that answers lacks the key to the password.
+    pub usable: bool,
+}
+
+/// `GET /v1/registries/digest`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RegistryDigest {
+    /// The digest of the image; null if its registry lacks it or does not answer.
+    pub digest: Option<String>,
+}

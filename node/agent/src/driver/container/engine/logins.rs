@@ -1,0 +1,76 @@
+//! The cluster's registry logins as the engine takes them: with each pull and each lookup of a digest.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bollard::Docker;
+use bollard::auth::DockerCredentials;
+use dunlin_core::contract::RegistryProblem;
+use dunlin_core::registries::{TOKEN_USER, host_of, server_address};
+use hyper::Method;
+use hyper::header::HeaderValue;
+
+use super::{call, text};
+use crate::api::types::registry::LoginBody;
+use crate::driver::Drivers;
+
+const HEADER: &str = "x-registry-auth";
+
+/// The logins that this node can open.
+#[derive(Debug, Default)]
+pub(super) struct Logins(Mutex<Vec<LoginBody>>);
+
+impl Logins {
+    fn lock(&self) -> MutexGuard<'_, Vec<LoginBody>> {
+        // The list is only ever replaced whole.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The credentials for an image's registry, if there are any, and a client that can send them.
+    pub(super) fn authorize(&self, docker: Docker, image: &str) -> (Docker, Option<DockerCredentials>) {
+        let found = host_of(image).and_then(|host| self.lock().iter().find(|it| it.registry == host).map(credentials));
+        (with_url_safe_credentials(docker), found)
+    }
+}
+
+fn credentials(login: &LoginBody) -> DockerCredentials {
+    let (secret, serveraddress) = (Some(login.password.0.clone()), Some(server_address(&login.registry).to_owned()));
+    if login.username == TOKEN_USER {
+        return DockerCredentials { identitytoken: secret, serveraddress, ..DockerCredentials::default() };
+    }
+    let username = Some(login.username.clone());
+    DockerCredentials { username, password: secret, serveraddress, ..DockerCredentials::default() }
+}
+
+/// The library writes standard Base64, and engines read the URL alphabet. They would drop a password with `?` or `~`.
+fn with_url_safe_credentials(docker: Docker) -> Docker {
+    docker.with_request_modifier(|mut request| {
+        if let Some(value) = request.headers_mut().get_mut(HEADER)
+            && let Ok(text) = value.to_str()
+            && let Ok(converted) = HeaderValue::from_str(&text.replace('+', "-").replace('/', "_"))
+        {
+            *value = converted;
+            value.set_sensitive(true);
+        }
+        request
+    })
+}
+
+impl Drivers {
+    /// Replaces the logins that pulls and lookups use.
+    pub(crate) fn set_logins(&self, logins: Vec<LoginBody>) {
+        *self.shared.engine.logins.lock() = logins;
+    }
+
+    /// Has the engine try a login at its registry. The engine keeps nothing of it.
+    pub(crate) async fn check_login(&self, login: &LoginBody) -> Result<(), RegistryProblem> {
+        let engine = &self.shared.engine;
+        let docker = engine.client().map_err(|_| RegistryProblem::NoEngine)?;
+        let ask =
+            async { engine.request(&docker, Method::POST, "auth", serde_json::to_string(&credentials(login))?).await };
+        call(ask).await.map(drop).map_err(|error| RegistryProblem::LoginFailed {
+            registry: login.registry.clone(),
+            // The text comes from the registry.
+            error: text(&error).replace(&login.password.0, "(hidden)"),
+        })
+    }
+}

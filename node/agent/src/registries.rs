@@ -1,0 +1,132 @@
+//! Opens the cluster's registry logins for this node's engine, and seals them again after `ca rotate`.
+//!
+//! The key comes from the certificate authority. A node keeps the keys of its earlier authorities in memory until it
+//! restarts, so its pulls go on while the cluster changes over.
+
+use std::time::Duration;
+
+use dunlin_core::contract::{Request, TrustEvent};
+use dunlin_core::registries::logins;
+use dunlin_gossip::model::RegistryLogin;
+use dunlin_gossip::time::{Instant, Wall};
+use dunlin_gossip::wire::{Class, Kind, codec};
+use dunlin_net::{Authority, VaultKey};
+
+use crate::api::types::registry::{LoginBody, Password, RegistryRow};
+use crate::host::clock;
+use crate::run::Agent;
+
+/// How long a node leaves the sealing to the node that made the authority. A node that was away also learns of
+/// logouts in this time, which it would otherwise undo.
+const RESEAL_DELAY: Duration = Duration::from_secs(60);
+
+/// The keys of this node, and the logins that it has seen.
+#[derive(Debug)]
+pub(crate) struct Keyring {
+    current: VaultKey,
+    earlier: Vec<VaultKey>,
+    /// When the current key came.
+    since: Instant,
+    /// The hashes of the records that the engine's logins were read from; none if they must be read again.
+    read_from: Option<Vec<u64>>,
+    /// The last listing; none before the first.
+    rows: Option<Vec<RegistryRow>>,
+}
+
+/// Binds a password to its registry and user, so that a changed record cannot send it elsewhere.
+fn context(registry: &str, username: &str) -> Vec<u8> {
+    codec::encode(&("registry login", registry, username))
+}
+
+/// The record of a login.
+pub(crate) fn seal(key: &VaultKey, login: &LoginBody, since: Wall) -> Option<RegistryLogin> {
+    let sealed = key.seal(&context(&login.registry, &login.username), login.password.0.as_bytes())?;
+    Some(RegistryLogin { username: login.username.clone(), since, authority: key.authority(), sealed })
+}
+
+fn open(key: &VaultKey, registry: &str, login: &RegistryLogin) -> Option<LoginBody> {
+    let password = String::from_utf8(key.open(&context(registry, &login.username), &login.sealed)?).ok()?;
+    Some(LoginBody { registry: registry.to_owned(), username: login.username.clone(), password: Password(password) })
+}
+
+impl Keyring {
+    pub(crate) fn new(authority: &Authority) -> Self {
+        let current = VaultKey::new(authority);
+        Self { current, earlier: Vec::new(), since: clock::now(), read_from: None, rows: None }
+    }
+
+    /// Takes the key of an authority that is in force from now on.
+    pub(crate) fn switch_to(&mut self, authority: &Authority) {
+        self.earlier.push(std::mem::replace(&mut self.current, VaultKey::new(authority)));
+        (self.since, self.read_from) = (clock::now(), None);
+    }
+
+    pub(crate) fn rows(&self) -> Vec<RegistryRow> {
+        self.rows.clone().unwrap_or_default()
+    }
+
+    fn open_with_earlier_key(&self, registry: &str, login: &RegistryLogin) -> Option<LoginBody> {
+        self.earlier.iter().find_map(|key| open(key, registry, login))
+    }
+}
+
+/// The logins and logouts between two listings.
+fn changes(before: &[RegistryRow], after: &[RegistryRow]) -> Vec<TrustEvent> {
+    let is_new =
+        |row: &&RegistryRow| !before.iter().any(|old| (&old.registry, old.since_ms) == (&row.registry, row.since_ms));
+    let is_gone = |old: &&RegistryRow| !after.iter().any(|row| row.registry == old.registry);
+    let login = |row: &RegistryRow| TrustEvent::RegistryLogin {
+        registry: row.registry.clone(),
+        username: row.username.clone(),
+    };
+    let logout = |row: &RegistryRow| TrustEvent::RegistryLogout { registry: row.registry.clone() };
+    after.iter().filter(is_new).map(login).chain(before.iter().filter(is_gone).map(logout)).collect()
+}
+
+impl Agent {
+    /// Gives the engine the logins, if their records or this node's keys have changed.
+    pub(crate) fn refresh_logins(&mut self) {
+        let (state, keyring) = (self.node.gossip().state(), &mut self.keyring);
+        let registers = state.of_kind(Class::ManyWriters, Kind::REGISTRY_LOGIN);
+        let hashes = Some(registers.flat_map(|(id, _)| state.siblings(id)).map(|record| record.hash()).collect());
+        if keyring.read_from == hashes {
+            return;
+        }
+        keyring.read_from = hashes;
+        let (mut rows, mut opened) = (Vec::new(), Vec::new());
+        for (registry, login) in logins(state) {
+            let found = open(&keyring.current, &registry, &login);
+            let found = found.or_else(|| keyring.open_with_earlier_key(&registry, &login));
+            rows.push(RegistryRow {
+                registry,
+                username: login.username,
+                since_ms: login.since.0,
+                usable: found.is_some(),
+            });
+            opened.extend(found);
+        }
+        let events = keyring.rows.as_ref().map(|before| changes(before, &rows)).unwrap_or_default();
+        keyring.rows = Some(rows);
+        self.drivers.set_logins(opened);
+        events.into_iter().for_each(|event| self.tell(event));
+    }
+
+    /// Seals the logins with the current key that an earlier authority has sealed.
+    pub(crate) fn reseal_logins(&mut self) {
+        let keyring = &self.keyring;
+        let reseal = |(registry, login): (String, RegistryLogin)| {
+            let sealed = seal(&keyring.current, &keyring.open_with_earlier_key(&registry, &login)?, login.since)?;
+            (sealed != login).then_some(Request::SetRegistryLogin { registry, login: Some(sealed) })
+        };
+        let requests: Vec<Request> = logins(self.node.gossip().state()).filter_map(reseal).collect();
+        // A write that is refused now is tried again by `reseal_overdue_logins`.
+        requests.into_iter().for_each(|request| self.request_unattended(request));
+    }
+
+    /// Seals the logins that the node which made the authority has not: it had not seen them, or it has failed.
+    pub(crate) fn reseal_overdue_logins(&mut self) {
+        if clock::now().since(self.keyring.since) >= RESEAL_DELAY && self.node.gossip().is_synced() {
+            self.reseal_logins();
+        }
+    }
+}

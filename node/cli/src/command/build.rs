@@ -1,0 +1,202 @@
+//! The builds of a deploy: decides which images to build, builds them in order, and puts them into the cluster's store.
+
+mod docker;
+
+use std::collections::BTreeSet;
+
+use dunlin_agent::api::types::registry::RegistryDigest;
+use dunlin_compose::{Build, Project};
+use dunlin_core::images::{PullPolicy, Reference};
+use dunlin_gossip::model::{ServiceName, Workload};
+
+use self::docker::{Builder, LocalImage};
+use super::image;
+use crate::args::BuildFlags;
+use crate::client::{Client, percent};
+use crate::failure::{Failure, Kind};
+
+/// Where the nodes get the image of a service that has `build`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Source {
+    /// A new build, through the store.
+    NewBuild,
+    /// The image that the local engine has, through the store.
+    LocalImage,
+    /// Wherever they would get it without `build`.
+    Elsewhere,
+}
+
+/// The facts that decide the [`Source`] of one image.
+struct Facts<'a> {
+    build: &'a Build,
+    flags: BuildFlags,
+    policy: Option<PullPolicy>,
+    may_pull: bool,
+    local: Option<LocalImage>,
+}
+
+impl Facts<'_> {
+    /// Decides as `docker compose up` does. The registry is asked only if its answer matters.
+    fn source(&self, is_in_registry: impl FnOnce() -> bool) -> Source {
+        let Self { build, flags, policy, may_pull, local } = *self;
+        if flags.build || (build.is_always_built && !flags.no_build) {
+            return Source::NewBuild;
+        }
+        let prefers_registry = matches!(policy, Some(PullPolicy::Always | PullPolicy::EverySeconds(_)));
+        let asks = match local {
+            None => true,
+            Some(LocalImage::BuiltByDeploy) => prefers_registry,
+            Some(LocalImage::BuiltByHand) => prefers_registry || Reference::parse(&build.image).names_registry(),
+            Some(LocalImage::FromRegistry) => false,
+        };
+        match local {
+            _ if asks && build.has_image_key && may_pull && is_in_registry() => Source::Elsewhere,
+            Some(LocalImage::FromRegistry) if build.has_image_key => Source::Elsewhere,
+            Some(_) => Source::LocalImage,
+            None if flags.no_build => Source::Elsewhere,
+            None => Source::NewBuild,
+        }
+    }
+}
+
+/// Builds the images that the project needs, uploads them, and points its services at the stored images.
+pub(super) fn build_images(client: &Client, project: &mut Project, flags: BuildFlags) -> Result<(), Failure> {
+    if project.builds.is_empty() {
+        return Ok(());
+    }
+    let builder = match Builder::find() {
+        Ok(builder) => builder,
+        Err(why) => return check_without_builder(project, flags, &why),
+    };
+    let mut run = Run { builder, project, flags, built: BTreeSet::new() };
+    let mut local_names = BTreeSet::new();
+    for name in start_order(project) {
+        let (Some(build), Some(service)) = (project.builds.get(name), project.services.get(name)) else { continue };
+        let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
+        let (policy, local) = (project.pulls.get(name).copied(), Builder::inspect(&build.image));
+        match (Facts { build, flags, policy, may_pull, local }).source(|| is_in_registry(client, &build.image)) {
+            Source::Elsewhere => continue,
+            Source::NewBuild => run.build(name)?,
+            Source::LocalImage if run.built.contains(name) => {}
+            Source::LocalImage => eprintln!("{name}: using the local image {}; --build builds it again", build.image),
+        }
+        local_names.insert(build.image.clone());
+    }
+    // Nothing is uploaded before every build has succeeded.
+    for local_name in local_names {
+        let reference = image::push(client, &local_name)?;
+        for service in project.services.values_mut() {
+            if let Workload::Docker(container) = &mut service.spec.workload
+                && container.image == local_name
+            {
+                container.image.clone_from(&reference);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Without a builder a deploy goes on if the nodes can get every image elsewhere.
+fn check_without_builder(project: &Project, flags: BuildFlags, why: &str) -> Result<(), Failure> {
+    if flags.no_build {
+        return Ok(());
+    }
+    let mut builds = project.builds.iter().filter(|(name, _)| project.services.contains_key(*name));
+    if let Some((name, _)) = builds.find(|(_, build)| flags.build || !build.has_image_key) {
+        let remedy = "deploy from a host with Docker, or give --no-build to run what `dunlin image ls` has";
+        return Err(Failure::new(Kind::Failed, format!("cannot build {name}: {why}"), remedy));
+    }
+    eprintln!("warning: nothing is built, and nodes use each service's 'image': {why}");
+    Ok(())
+}
+
+/// False also if the registry does not answer. The agent asks, since it has the cluster's logins.
+fn is_in_registry(client: &Client, image: &str) -> bool {
+    let path = format!("registries/digest?image={}", percent(image));
+    let is_there = client.get(&path).is_ok_and(|found: RegistryDigest| found.digest.is_some());
+    if !is_there {
+        eprintln!("no registry offers {image}");
+    }
+    is_there
+}
+
+/// The services, each after those that it depends on: its Dockerfile may begin with their image.
+fn start_order(project: &Project) -> Vec<&ServiceName> {
+    let (mut order, mut left): (Vec<&ServiceName>, Vec<_>) = (Vec::new(), project.services.iter().collect());
+    while !left.is_empty() {
+        let is_left = |name: &ServiceName| left.iter().any(|(other, _)| *other == name);
+        let ready = left.iter().position(|(_, it)| !it.spec.depends_on.iter().any(|first| is_left(&first.service)));
+        order.push(left.remove(ready.unwrap_or(0)).0);
+    }
+    order
+}
+
+/// The builds of one deploy.
+struct Run<'a> {
+    builder: Builder,
+    project: &'a Project,
+    flags: BuildFlags,
+    built: BTreeSet<&'a ServiceName>,
+}
+
+impl<'a> Run<'a> {
+    /// Builds a service's image once, after the images that it needs. The parser has refused cycles.
+    fn build(&mut self, name: &'a ServiceName) -> Result<(), Failure> {
+        let builds = &self.project.builds;
+        let Some(build) = builds.get(name).filter(|_| self.built.insert(name)) else { return Ok(()) };
+        for base in build.base_services() {
+            let is_due = |it: &Build| self.flags.build || it.is_always_built || Builder::inspect(&it.image).is_none();
+            if builds.get(base).is_some_and(is_due) {
+                self.build(base)?;
+            }
+        }
+        self.builder.build(name, build, builds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_follows_flags_policy_local_image_and_registry() {
+        use LocalImage::{BuiltByDeploy, BuiltByHand, FromRegistry};
+        for (words, local, expected) in [
+            ("", None, Source::NewBuild),
+            ("in-registry", None, Source::NewBuild),
+            ("", Some(BuiltByDeploy), Source::LocalImage),
+            ("--build", Some(BuiltByDeploy), Source::NewBuild),
+            ("build", Some(BuiltByDeploy), Source::NewBuild),
+            ("build --no-build", Some(BuiltByDeploy), Source::LocalImage),
+            ("--no-build", None, Source::Elsewhere),
+            ("image", None, Source::NewBuild),
+            ("image in-registry", None, Source::Elsewhere),
+            ("image in-registry --build", None, Source::NewBuild),
+            ("image in-registry never", None, Source::NewBuild),
+            ("image in-registry", Some(BuiltByDeploy), Source::LocalImage),
+            ("image in-registry always", Some(BuiltByDeploy), Source::Elsewhere),
+            ("image always", Some(BuiltByDeploy), Source::LocalImage),
+            ("image in-registry", Some(BuiltByHand), Source::Elsewhere),
+            ("image", Some(BuiltByHand), Source::LocalImage),
+            ("image", Some(FromRegistry), Source::Elsewhere),
+        ] {
+            let has = |word: &str| words.split(' ').any(|said| said == word);
+            let (image, has_image_key, is_always_built) = ("example.com/web".to_owned(), has("image"), has("build"));
+            let facts = Facts {
+                build: &Build { image, has_image_key, is_always_built, ..Build::default() },
+                flags: BuildFlags { build: has("--build"), no_build: has("--no-build") },
+                policy: has("always").then_some(PullPolicy::Always),
+                may_pull: !has("never"),
+                local,
+            };
+            assert_eq!(facts.source(|| has("in-registry")), expected, "{words} {local:?}");
+        }
+    }
+
+    #[test]
+    fn service_is_built_after_its_dependencies() {
+        let text = "services: {a: {build: ., depends_on: [c]}, b: {build: .}, c: {build: ., depends_on: [b]}}";
+        let project = crate::command::project::parse("c.yaml", text, &|_| None).expect("a project");
+        assert_eq!(start_order(&project).iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["b", "c", "a"]);
+    }
+}

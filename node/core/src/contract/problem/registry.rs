@@ -1,0 +1,36 @@
+//! Problems with logins at image registries. None repeats a password, or text that may hold one.
+
+use alloc::string::String;
+
+use super::table::problems;
+use crate::registries::{MAX_NAME, MAX_PASSWORD};
+
+problems! {
+    /// A login cannot be made or removed.
+    pub enum RegistryProblem {
+        /// The registry's host, the user's name or the password is malformed.
+        "invalid-login" (BadRequest) {
+            InvalidHost => error("that is no registry's host") remedy("write HOST or HOST:PORT, as in ghcr.io"),
+            InvalidUser => error("a user's name has 1 to {} bytes and no control characters", MAX_NAME),
+            InvalidPassword => error("a password has 1 to {} bytes", MAX_PASSWORD),
+        }
+        /// The request for a digest names no image.
+        "missing-image" (BadRequest) {
+            MissingImage => error("the request names no image") remedy("add ?image=NAME:TAG"),
+        }
+        /// The registry rejected the password, or could not be asked.
+        "login-failed" (Denied) {
+            LoginFailed { registry: String, error: String } =>
+                error("the login at {registry} failed: {error}")
+                remedy("check the host, the user and the password; nothing was changed"),
+        }
+        /// The node has no container engine to check a login with.
+        "login-needs-engine" (Unavailable) {
+            NoEngine => error("this node has no container engine to check the login") remedy("log in on a node that has"),
+        }
+        /// The cluster has no login at the registry.
+        "no-such-login" (NotFound) {
+            NoSuchLogin { registry: String } => error("there is no login at {registry}") remedy("dunlin registry ls"),
+        }
+    }
+}

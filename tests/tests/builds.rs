@@ -1,0 +1,206 @@
+//! `build:` and `dunlin registry login` on hosts that each have an engine of their own.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+
+use dunlin_test_host::engine::busybox_tree;
+use dunlin_tests::cluster::{PATIENCE, text};
+use dunlin_tests::env::{dunlin, has_program, left_out};
+use dunlin_tests::hosts::{Host, Hosts, can_run};
+use dunlin_tests::wait::until;
+use nix::sys::signal::Signal;
+use tempfile::TempDir;
+
+/// Its Base64 has `+` and `/` at every offset, which engines do not read.
+const PASSWORD: &str = "s3cret???>>>~~~";
+const HTPASSWD: &str = "alice:$2b$04$K7c0hlll/Z0n.FbsCmGjX.3SfvrtAfWKp2.eoB/sdRVHdjBVmcLMG\n";
+const REGISTRY: &str = "127.0.0.1:5000";
+const AGENT: [&str; 2] = ["--network", "off"];
+
+const DOCKERFILE: &str = "FROM scratch AS app\nADD busybox.tar /\nCOPY . /app/\nARG WORD\nENV WORD=$WORD\n\
+    FROM app\nENV WORD=wrong-stage\n";
+const BUILT: &str = r#"
+x-run: &run {command: sleep 1000, stop_signal: KILL, deploy: {mode: global}}
+services:
+  web:
+    <<: *run
+    build: {context: web, target: app, args: [WORD]}
+  worker:
+    <<: *run
+    depends_on: [web]
+    build:
+      dockerfile_inline: |
+        FROM shop-web
+        ENV ROLE=worker
+"#;
+
+fn said(output: &Output) -> String {
+    text(&output.stdout) + &text(&output.stderr)
+}
+
+fn succeed(host: &Host, args: &[&str]) -> String {
+    let output = host.dunlin(args);
+    assert!(output.status.success(), "{}\n{}", said(&output), text(&host.dunlin(&["ps"]).stdout));
+    said(&output)
+}
+
+/// What a shell line prints in the container of a service on this host.
+fn run_in(host: &Host, service: &str, line: &str) -> String {
+    let id = host.docker(&["ps", "--quiet", "--filter", &format!("name={service}")]).expect("docker ps");
+    host.docker(&["exec", id.trim(), "sh", "-c", line]).expect("docker exec").trim().to_owned()
+}
+
+#[test]
+fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
+    if !can_run("built_images_run_on_another_host_and_change_only_with_a_new_build") {
+        return;
+    }
+    let project = TempDir::new().expect("a folder");
+    let write = |name: &str, bytes: &[u8]| std::fs::write(project.path().join(name), bytes).expect("a file");
+    std::fs::create_dir(project.path().join("web")).expect("a folder");
+    write("web/busybox.tar", &busybox_tree().expect("busybox"));
+    write("web/Dockerfile", DOCKERFILE.as_bytes());
+    write("web/.dockerignore", b"private\n");
+    write("web/private", b"");
+    write("web/page", b"first");
+    write(".env", b"WORD=hello");
+    write("compose.yaml", BUILT.as_bytes());
+    let mut hosts = Hosts::new(2);
+    hosts.form_cluster(&[], &AGENT);
+    let (builder, other) = (&hosts.all[0], &hosts.all[1]);
+    let file = project.path().join("compose.yaml").display().to_string();
+    let deploy = ["deploy", "--stack", "shop", "-f", &file, "--wait", "--timeout", "240"];
+    let plan = ["plan", "--stack", "shop", "-f", &file];
+    let revisions = || {
+        let rows = builder.json(&["services"]).expect("services");
+        [rows[0]["revision"].clone(), rows[1]["revision"].clone()]
+    };
+
+    succeed(builder, &plan);
+    assert!(builder.docker(&["inspect", "shop-web"]).is_err(), "a plan builds nothing");
+    succeed(builder, &deploy);
+    let line = "test -e /app/private || echo $WORD $ROLE $(cat /app/page)";
+    assert_eq!(run_in(other, "worker", line), "hello worker first");
+
+    write("web/page", b"second");
+    let first = revisions();
+    assert!(succeed(builder, &deploy).contains("using the local image shop-web"));
+    succeed(other, &[&deploy[..], &["--no-build"]].concat());
+    assert_eq!(revisions(), first);
+    assert_eq!(builder.json(&plan).expect("a plan")["changes"], serde_json::json!([]));
+
+    let rebuild = [&deploy[..], &["--build"]].concat();
+    succeed(builder, &rebuild);
+    assert_eq!(run_in(other, "worker", line), "hello worker second");
+
+    write("web/Dockerfile", b"FROM scratch AS app\nCOPY absent /\n");
+    let (second, failed) = (revisions(), builder.dunlin(&rebuild));
+    assert_eq!(failed.status.code(), Some(1));
+    assert!(said(&failed).contains("the build of web failed"), "{}", said(&failed));
+    assert_eq!(revisions(), second);
+}
+
+/// Debian's `docker-registry` with a password, on the loopback address of one host. Engines use no TLS there.
+struct Registry(Child);
+
+impl Registry {
+    /// All registries with the same folder have the same images.
+    fn start(host: &Host, folder: &Path) -> Self {
+        let (config, root) = (folder.join("config.yml"), folder.display());
+        let settings = format!(
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: '{REGISTRY}'}}\n\
+             auth: {{htpasswd: {{realm: test, path: {root}/htpasswd}}}}\n"
+        );
+        std::fs::write(folder.join("htpasswd"), HTPASSWD).expect("a file");
+        std::fs::write(&config, settings).expect("a file");
+        let mut command = Command::new("docker-registry");
+        command.arg("serve").arg(config).stdout(Stdio::null()).stderr(Stdio::null());
+        let registry = Self(host.within(|| command.spawn()).expect("it starts"));
+        let connect = || host.within(|| TcpStream::connect(REGISTRY)).map_err(|error| error.to_string());
+        until("the registry", PATIENCE, connect);
+        registry
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+fn log_in(host: &Host, password: &str) -> Result<String, String> {
+    let line =
+        format!("echo '{password}' | {} registry login {REGISTRY} -u alice --password-stdin", dunlin().display());
+    host.run("sh", &["-c", &line])
+}
+
+/// Pushes the image `app:1` with a `docker login` whose file is in `config`, and leaves no copy in the engine.
+fn push_private_image(host: &Host, config: &Path) -> String {
+    let (image, tree) = (format!("{REGISTRY}/app:1"), config.join("busybox.tar"));
+    std::fs::write(&tree, busybox_tree().expect("busybox")).expect("a file");
+    let docker = |args: &[&str]| host.docker(&[&["--config", &config.display().to_string()], args].concat());
+    docker(&["import", &tree.display().to_string(), &image]).expect("docker import");
+    docker(&["login", REGISTRY, "-u", "alice", "-p", PASSWORD]).expect("docker login");
+    docker(&["push", &image]).expect("docker push");
+    docker(&["rmi", &image]).expect("docker rmi");
+    image
+}
+
+#[test]
+fn one_login_lets_all_nodes_pull_also_after_a_new_authority() {
+    let test = "one_login_lets_all_nodes_pull_also_after_a_new_authority";
+    if !has_program("docker-registry") {
+        return left_out(test, "no docker-registry here");
+    }
+    if !can_run(test) {
+        return;
+    }
+    let (mut hosts, folder) = (Hosts::new(2), TempDir::new().expect("a folder"));
+    let _registries: Vec<Registry> = hosts.all.iter().map(|host| Registry::start(host, folder.path())).collect();
+    let image = push_private_image(&hosts.all[0], folder.path());
+    hosts.form_cluster(&[], &AGENT);
+    let logins = |host: &Host| host.json(&["registry", "ls"]);
+
+    assert!(log_in(&hosts.all[0], "wrong").expect_err("a wrong password").contains("401"));
+    assert_eq!(logins(&hosts.all[0]), Ok(serde_json::json!([])));
+    log_in(&hosts.all[0], PASSWORD).expect("a login");
+
+    // After its restart the second node has only the new authority's key.
+    succeed(&hosts.all[0], &["ca", "rotate"]);
+    until("the new authority", PATIENCE, || {
+        let events = hosts.all[1].json(&["events"])?.to_string();
+        if events.contains("authority-received") { Ok(()) } else { Err(events) }
+    });
+    let events = hosts.all[1].json(&["events"]).expect("events").to_string();
+    assert!(events.contains("registry-login"), "{events}");
+    hosts.all[1].end_agent(Signal::SIGTERM);
+    hosts.start_agent(1, &AGENT);
+    until("a usable login", PATIENCE, || {
+        logins(&hosts.all[1]).and_then(|rows| if rows[0]["usable"] == true { Ok(()) } else { Err(rows.to_string()) })
+    });
+
+    // The registry has the image, so the folder that does not exist is never built.
+    let service = format!("image: '{image}', build: absent, command: sleep 1000, deploy: {{mode: global}}");
+    hosts.deploy("shop", &format!("services: {{app: {{{service}, stop_signal: KILL}}}}"));
+    let (first, second) = (&hosts.all[0], &hosts.all[1]);
+    until("a replica on the second node", PATIENCE, || {
+        let images = second.docker(&["ps", "--format", "{{.Image}}"])?;
+        if images.contains("app") { Ok(()) } else { Err(second.log()) }
+    });
+    assert!(first.json(&["rollout", "history", "shop/app"]).expect("a history").to_string().contains("sha256:"));
+
+    succeed(second, &["registry", "logout", REGISTRY]);
+    assert_eq!(logins(second), Ok(serde_json::json!([])));
+    assert_eq!(second.dunlin(&["registry", "logout", REGISTRY]).status.code(), Some(2));
+    let (config, program) = (format!("DOCKER_CONFIG={}", folder.path().display()), dunlin().display().to_string());
+    second.run("env", &[&config, &program, "registry", "login", REGISTRY, "--from-docker"]).expect("a login");
+    assert_eq!(logins(second).expect("logins")[0]["username"], "alice");
+
+    for host in &hosts.all {
+        let shown = [events.clone(), host.log(), succeed(host, &["events"]), succeed(host, &["registry", "ls"])];
+        assert!(!shown.concat().contains("s3cret"));
+        let grep = host.run("sh", &["-c", "grep -rl -D skip s3cret \"$DUNLIN_DATA_DIR\"; echo status $?"]);
+        assert_eq!(grep.expect("grep").trim(), "status 1", "the disk has the password");
+    }
+}
