@@ -1,0 +1,243 @@
+//! Images without a registry, on hosts with a real container engine each. A cluster takes long to set up, so one test
+//! makes all checks, and each check is a function that names what it proves.
+//!
+//! `DUNLIN_LAYER_MIB` sets the size of the large layer. With `--nocapture` the test prints the figures.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use dunlin_tests::cluster::{PATIENCE, text};
+use dunlin_tests::env::{has_program, left_out};
+use dunlin_tests::hosts::{Host, Hosts, can_run};
+use dunlin_tests::wait::until;
+use serde_json::Value;
+use tempfile::TempDir;
+
+const MIB: u64 = 1 << 20;
+const NO_NETWORK: [&str; 2] = ["--network", "off"];
+const DOCKERFILE: &str = r#"
+FROM scratch
+ADD busybox.tar /
+COPY large /
+COPY small /
+CMD ["/bin/sleep", "1000"]
+"#;
+const COMPOSE: &str = "
+services:
+  web: {build: ., stop_signal: KILL, deploy: {mode: global, update_config: {monitor: 100ms}}}
+  worker:
+    build: {context: ., dockerfile: Dockerfile.worker}
+    stop_signal: KILL
+    deploy: {update_config: {monitor: 100ms}, placement: {constraints: [node.hostname != h1, node.hostname != h3]}}
+";
+
+#[test]
+fn built_images_reach_all_hosts_without_a_registry() {
+    let test = "built_images_reach_all_hosts_without_a_registry";
+    if !can_run(test) {
+        return;
+    }
+    if !has_program("skopeo") {
+        return left_out(test, "no skopeo here");
+    }
+    let mut hosts = Hosts::new(4);
+    let late = hosts.all.pop().expect("four hosts");
+    hosts.form_cluster(&[], &NO_NETWORK);
+    let project = write_project();
+
+    hide_store_from_engine(&hosts.all[2]);
+    deploy(&hosts.all[1], &project.path().join("compose.yaml"));
+    hosts.all.iter().for_each(|host| _ = until("web", PATIENCE, || find_container(host, "shop/web")));
+    assert!(hosts.all[2].log().contains("whole archive"), "h3 loads");
+    assert!(!hosts.all[0].log().contains("whole archive"), "h1 pulls");
+    small_change_moves_only_its_layer(&hosts.all, project.path());
+    local_image_is_pushed_by_a_deploy(&hosts, project.path());
+    skopeo_copies_from_and_to_the_store(&hosts.all, project.path());
+    blob_with_a_wrong_digest_is_not_stored(&hosts.all, project.path());
+    image_for_another_processor_is_refused(&hosts.all[0], project.path());
+    hosts.all.iter().for_each(print_peak_memory);
+
+    hosts.cut_power(1);
+    expect_holders(&hosts.all[0], "shop-worker:latest", &["h1", "h3"]);
+    hosts.all.push(late);
+    hosts.start_agent(3, &NO_NETWORK);
+    for service in ["shop/web", "shop/worker"] {
+        until(service, PATIENCE, || find_container(&hosts.all[3], service));
+    }
+}
+
+fn write_random(path: &Path, bytes: u64) {
+    let mut random = File::open("/dev/urandom").expect("random bytes").take(bytes);
+    io::copy(&mut random, &mut File::create(path).expect("a file")).expect("room");
+}
+
+fn write_project() -> TempDir {
+    let project = TempDir::new().expect("a folder");
+    let write = |name: &str, content: &[u8]| fs::write(project.path().join(name), content).expect("a file");
+    write("busybox.tar", &dunlin_test_host::engine::busybox_tree().expect("busybox"));
+    write("Dockerfile", DOCKERFILE.as_bytes());
+    write("Dockerfile.worker", DOCKERFILE.replace("COPY large /\nCOPY small /", "ENV ROLE=worker").as_bytes());
+    write("compose.yaml", COMPOSE.as_bytes());
+    let large = std::env::var("DUNLIN_LAYER_MIB").map_or(8, |size| size.parse().expect("a number"));
+    write_random(&project.path().join("large"), large * MIB);
+    write_random(&project.path().join("small"), MIB);
+    project
+}
+
+/// Runs the command line, and returns all that it printed.
+fn run(host: &Host, args: &[&str]) -> Result<String, String> {
+    let output = host.dunlin(args);
+    let said = text(&output.stdout) + &text(&output.stderr);
+    if output.status.success() { Ok(said) } else { Err(said) }
+}
+
+fn deploy(host: &Host, file: &Path) -> String {
+    let (stack, file) = (if file.ends_with("compose.yaml") { "shop" } else { "other" }, file.display().to_string());
+    let said = run(host, &["deploy", "--stack", stack, "--build", "--wait", "--timeout", "200", "-f", &file]);
+    said.unwrap_or_else(|said| panic!("{said}\n{:?}", run(host, &["ps"])))
+}
+
+/// The id of a running container of a service.
+fn find_container(host: &Host, service: &str) -> Result<String, String> {
+    let listed = host.docker(&["ps", "--format", r#"{{.ID}} {{.Label "dunlin.replica"}}"#])?;
+    let mut rows = listed.lines().filter_map(|line| line.split_once(' '));
+    rows.find(|(_, replica)| replica.starts_with(service)).map(|(id, _)| id.to_owned()).ok_or_else(|| host.log())
+}
+
+/// The address of a host's store, and `USER:PASSWORD`.
+fn endpoint(host: &Host) -> (String, String) {
+    let endpoint = host.json(&["image", "endpoint"]).expect("an endpoint");
+    let field = |name: &str| endpoint[name].as_str().expect("a text").to_owned();
+    (field("address"), format!("{}:{}", field("username"), field("password")))
+}
+
+/// Makes a host like one with a rootless engine, which cannot reach the agent's loopback port.
+fn hide_store_from_engine(host: &Host) {
+    let (address, _) = endpoint(host);
+    let rule = format!("-A OUTPUT -o lo -p tcp --dport {} -j REJECT", address.trim_start_matches("127.0.0.1:"));
+    host.run("iptables", &rule.split(' ').collect::<Vec<_>>()).expect("a rule");
+}
+
+fn list_blobs(host: &Host) -> BTreeSet<PathBuf> {
+    fs::read_dir(host.data.join("images/blobs")).into_iter().flatten().flatten().map(|file| file.path()).collect()
+}
+
+fn count_received_bytes(host: &Host) -> u64 {
+    let link: Value =
+        serde_json::from_str(&host.run("ip", &["-j", "-s", "link", "show", "eth0"]).expect("ip")).expect("JSON");
+    link[0]["stats64"]["rx"]["bytes"].as_u64().expect("a count")
+}
+
+/// The current image of a name, as `image ls` shows it.
+fn find_image(host: &Host, name: &str) -> Result<Value, String> {
+    let rows = host.json(&["image", "ls"])?;
+    let found = rows.as_array().into_iter().flatten().find(|row| row["name"] == name && row["current"] == true);
+    found.cloned().ok_or_else(|| rows.to_string())
+}
+
+fn expect_holders(host: &Host, name: &str, nodes: &[&str]) {
+    until("the nodes that have the image", PATIENCE, || {
+        find_image(host, name)
+            .and_then(|row| if row["nodes"] == Value::from(nodes) { Ok(()) } else { Err(row.to_string()) })
+    });
+}
+
+fn small_change_moves_only_its_layer(hosts: &[Host], project: &Path) {
+    let (builder, other) = (&hosts[1], &hosts[0]);
+    let (container, received) = (find_container(other, "shop/web"), count_received_bytes(other));
+    write_random(&project.join("small"), MIB);
+    let said = deploy(builder, &project.join("compose.yaml"));
+    assert!(said.contains(": 1 of 3 layers were new"), "{said}");
+    assert_ne!(find_container(other, "shop/web"), container, "the rebuilt tag replaces the container");
+    let received = count_received_bytes(other) - received;
+    println!("a change of {MIB} bytes: h1 received {received} bytes, gossip included");
+    assert!(received < 3 * MIB, "{received}");
+    println!("{}", run(other, &["image", "ls"]).expect("a table"));
+}
+
+fn local_image_is_pushed_by_a_deploy(hosts: &Hosts, project: &Path) {
+    let tree = project.join("busybox.tar").display().to_string();
+    hosts.all[0].docker(&["import", &tree, "local:1"]).expect("docker import");
+    let deploy_keys = "deploy: {update_config: {monitor: 100ms}, placement: {constraints: [node.hostname == h2]}}";
+    let compose =
+        format!("services: {{app: {{image: 'local:1', command: sleep 1000, stop_signal: KILL, {deploy_keys}}}}}");
+    deploy(&hosts.all[0], &hosts.write_file("other", &compose));
+    assert!(find_container(&hosts.all[1], "other/app").is_ok());
+    let refusal = run(&hosts.all[0], &["image", "rm", "local:1"]).expect_err("a service runs it");
+    assert!(refusal.contains("needs local:1"), "{refusal}");
+}
+
+fn copy_from_store(host: &Host, name: &str, to: &str) -> Result<String, String> {
+    let (address, credentials) = endpoint(host);
+    let from = format!("docker://{address}/{name}");
+    host.run("skopeo", &["--insecure-policy", "copy", "--src-tls-verify=false", "--src-creds", &credentials, &from, to])
+}
+
+fn skopeo_copies_from_and_to_the_store(hosts: &[Host], project: &Path) {
+    let layout = format!("oci:{}:worker", project.join("layout").display());
+    copy_from_store(&hosts[0], "shop-worker:latest", &layout).expect("a copy from the store");
+    let (address, credentials) = endpoint(&hosts[1]);
+    let to = format!("docker://{address}/team/copy:1");
+    let copy = |credentials: &str| {
+        let options = ["--insecure-policy", "copy", "--dest-tls-verify=false", "--dest-creds", credentials];
+        hosts[1].run("skopeo", &[&options[..], &[&layout, &to]].concat())
+    };
+    assert!(copy("dunlin:wrong").is_err());
+    copy(&credentials).expect("a copy to the store");
+    assert_eq!(find_image(&hosts[0], "team/copy:1").expect("it is listed")["nodes"].as_array().map(Vec::len), Some(2));
+    run(&hosts[0], &["image", "rm", "team/copy:1"]).expect("nothing uses it");
+    assert!(find_image(&hosts[1], "team/copy:1").is_err());
+}
+
+/// Packs files of the project into a tar archive, and returns its path.
+fn pack(host: &Host, project: &Path, files: &[&str]) -> String {
+    let (folder, archive) = (project.display().to_string(), project.join("packed.tar").display().to_string());
+    host.run("tar", &[&["-C", &folder, "-cf", &archive], files].concat()).expect("tar");
+    archive
+}
+
+fn blob_with_a_wrong_digest_is_not_stored(hosts: &[Host], project: &Path) {
+    write_random(&project.join("unique"), MIB);
+    hosts[2].docker(&["import", &pack(&hosts[2], project, &["unique"]), "damaged:1"]).expect("docker import");
+    let before = list_blobs(&hosts[2]);
+    let pushed = hosts[2].json(&["image", "push", "damaged:1"]).expect("a push");
+    let (keeper, asker) = if pushed["copy_on"] == "h1" { (&hosts[0], &hosts[1]) } else { (&hosts[1], &hosts[0]) };
+    let size = |blob: &&PathBuf| fs::metadata(blob).expect("a blob").len();
+    let layer = list_blobs(&hosts[2]).difference(&before).max_by_key(size).expect("a new layer").clone();
+    let path_on = |host: &Host| host.data.join("images/blobs").join(layer.file_name().expect("a name"));
+    let length = size(&&layer);
+    [keeper, &hosts[2]].into_iter().for_each(|host| write_random(&path_on(host), length));
+
+    let layout = format!("oci:{}:damaged", project.join("layout").display());
+    let refusal = copy_from_store(asker, "damaged:1", &layout).expect_err("both copies are damaged");
+    assert!(refusal.contains("intact"), "{refusal}");
+    assert!(!path_on(asker).exists());
+    until("the damaged copies to go", PATIENCE, || {
+        find_image(asker, "damaged:1").map_or(Ok(()), |row| Err(row.to_string()))
+    });
+    run(&hosts[2], &["image", "push", "damaged:1"]).expect("a second push");
+    copy_from_store(asker, "damaged:1", &layout).expect("the second push has mended it");
+}
+
+fn image_for_another_processor_is_refused(host: &Host, project: &Path) {
+    let config = r#"{"architecture": "s390x", "os": "linux", "rootfs": {"type": "layers", "diff_ids": []}}"#;
+    let manifest = r#"[{"Config": "config.json", "RepoTags": ["foreign:1"], "Layers": []}]"#;
+    fs::write(project.join("config.json"), config).expect("a file");
+    fs::write(project.join("manifest.json"), manifest).expect("a file");
+    host.docker(&["load", "-i", &pack(host, project, &["config.json", "manifest.json"])]).expect("docker load");
+    let before = list_blobs(host);
+    let refusal = run(host, &["image", "push", "foreign:1"]).expect_err("no node can run it");
+    assert!(refusal.contains("is for s390x, not for"), "{refusal}");
+    assert_eq!(list_blobs(host), before);
+}
+
+fn print_peak_memory(host: &Host) {
+    for (pid, _) in host.processes().into_iter().filter(|(_, line)| line.contains(" agent ")) {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let lines =
+            status.lines().filter(|line| ["VmHWM", "RssAnon", "RssFile"].iter().any(|key| line.starts_with(key)));
+        println!("the agent of {}: {}", host.name, lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" "));
+    }
+}
