@@ -16,6 +16,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 const MIB: u64 = 1 << 20;
+/// The lines of a page that is too large for a specification.
+const PAGE_LINES: usize = 500_000;
 const NO_NETWORK: [&str; 2] = ["--network", "off"];
 const DOCKERFILE: &str = r#"
 FROM scratch
@@ -26,7 +28,11 @@ CMD ["/bin/sleep", "1000"]
 "#;
 const COMPOSE: &str = "
 services:
-  web: {build: ., stop_signal: KILL, deploy: {mode: global, update_config: {monitor: 100ms}}}
+  web:
+    build: .
+    stop_signal: KILL
+    volumes: [./html:/html:ro]
+    deploy: {mode: global, update_config: {monitor: 100ms}}
   worker:
     build: {context: ., dockerfile: Dockerfile.worker}
     stop_signal: KILL
@@ -52,6 +58,7 @@ fn built_images_reach_all_hosts_without_a_registry() {
     hosts.all.iter().for_each(|host| _ = until("web", PATIENCE, || find_container(host, "shop/web")));
     assert!(hosts.all[2].log().contains("whole archive"), "h3 loads");
     assert!(!hosts.all[0].log().contains("whole archive"), "h1 pulls");
+    hosts.all.iter().for_each(large_folder_has_travelled);
     small_change_moves_only_its_layer(&hosts.all, project.path());
     local_image_is_pushed_by_a_deploy(&hosts, project.path());
     skopeo_copies_from_and_to_the_store(&hosts.all, project.path());
@@ -66,6 +73,7 @@ fn built_images_reach_all_hosts_without_a_registry() {
     for service in ["shop/web", "shop/worker"] {
         until(service, PATIENCE, || find_container(&hosts.all[3], service));
     }
+    large_folder_has_travelled(&hosts.all[3]);
 }
 
 fn write_random(path: &Path, bytes: u64) {
@@ -80,6 +88,8 @@ fn write_project() -> TempDir {
     write("Dockerfile", DOCKERFILE.as_bytes());
     write("Dockerfile.worker", DOCKERFILE.replace("COPY large /\nCOPY small /", "ENV ROLE=worker").as_bytes());
     write("compose.yaml", COMPOSE.as_bytes());
+    fs::create_dir_all(project.path().join("html/pages")).expect("a folder");
+    write("html/pages/index.html", &b"hello\n".repeat(PAGE_LINES));
     let large = std::env::var("DUNLIN_LAYER_MIB").map_or(8, |size| size.parse().expect("a number"));
     write_random(&project.path().join("large"), large * MIB);
     write_random(&project.path().join("small"), MIB);
@@ -142,6 +152,15 @@ fn expect_holders(host: &Host, name: &str, nodes: &[&str]) {
         find_image(host, name)
             .and_then(|row| if row["nodes"] == Value::from(nodes) { Ok(()) } else { Err(row.to_string()) })
     });
+}
+
+/// The hosts share one file system, so this also checks that the container does not mount the original.
+fn large_folder_has_travelled(host: &Host) {
+    let web = find_container(host, "shop/web").expect("a container");
+    let lines = host.docker(&["exec", &web, "grep", "-c", "hello", "/html/pages/index.html"]).expect("the page");
+    assert_eq!(lines.trim(), PAGE_LINES.to_string());
+    let mounts = host.docker(&["inspect", "--format", "{{json .Mounts}}", &web]).expect("its mounts");
+    assert!(mounts.contains("/shipments/"), "{mounts}");
 }
 
 fn small_change_moves_only_its_layer(hosts: &[Host], project: &Path) {

@@ -37,8 +37,12 @@ impl Layer<'_> {
     /// The layer as gzip. The settings are fixed, so equal layers give equal blobs on every host.
     #[must_use]
     pub fn compress(&self) -> impl Read {
-        GzEncoder::new(BufReader::with_capacity(256 << 10, self.content), Compression::fast())
+        compress(self.content)
     }
+}
+
+pub(crate) fn compress(content: &File) -> impl Read {
+    GzEncoder::new(BufReader::with_capacity(256 << 10, content), Compression::fast())
 }
 
 /// Reads an archive of one image, passes each wanted layer to `take` once, and returns the image's configuration.
@@ -81,7 +85,7 @@ pub fn read<E: From<StoreError>>(
     config.ok_or_else(|| StoreError::Invalid("the engine's archive lacks the image's configuration".to_owned()).into())
 }
 
-fn create_nameless(folder: &Path) -> io::Result<File> {
+pub(crate) fn create_nameless(folder: &Path) -> io::Result<File> {
     let path = folder.join(format!("dunlin-layer-{}", random_hex()?));
     let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     fs::remove_file(path).map(|()| file)

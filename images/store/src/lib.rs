@@ -1,7 +1,8 @@
 //! Container images on one node's disk.
 //!
 //! A [`Store`] holds blobs under their digests, and a catalog of the images whose blobs are all there. [`archive`] reads
-//! what `docker save` writes, and writes what `docker load` reads. Every call blocks, and none holds a layer in memory.
+//! what `docker save` writes, and writes what `docker load` reads. [`files`] packs a folder as an image.
+//! Every call blocks, and none holds a layer in memory.
 //!
 //! Never here: sockets, peers, clocks, and the decision which images a node needs.
 
@@ -10,6 +11,7 @@ mod blobs;
 mod catalog;
 mod digest;
 mod error;
+pub mod files;
 mod manifest;
 mod password;
 

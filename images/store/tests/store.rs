@@ -5,6 +5,7 @@ use std::fs;
 use std::io::Read as _;
 use std::time::{Duration, UNIX_EPOCH};
 
+use dunlin_store::files::{self, Packed};
 use dunlin_store::{Digest, KEEP_LOOSE_BLOBS, KEEP_UNUSED_IMAGES, Manifest, Password, Store, StoreError, archive};
 use tempfile::TempDir;
 
@@ -142,6 +143,31 @@ fn written_archive_can_be_read_again() {
     let mut bytes = Vec::new();
     archive::write(&store, &add(&store, "a:1", &[b"layer"]), "arm64", "a:1").unwrap().read_to_end(&mut bytes).unwrap();
     assert_eq!(import(&bytes, b"layer").unwrap().0, CONFIG);
+}
+
+#[test]
+fn packed_folder_has_the_announced_digest_and_unpacks_in_order() {
+    let ((_dir, store), folder) = (open(), TempDir::new().unwrap());
+    fs::create_dir(folder.path().join("b")).unwrap();
+    fs::write(folder.path().join("b/page"), "hello").unwrap();
+    std::os::unix::fs::symlink("/etc/passwd", folder.path().join("a")).unwrap();
+    let pack = |max_bytes| Packed::new(folder.path(), max_bytes, &std::env::temp_dir()).unwrap();
+    assert!(pack(4).is_none());
+    let (packed, mut layer) = (pack(1 << 20).unwrap(), Vec::new());
+    packed.layer().read_to_end(&mut layer).unwrap();
+    let manifest = Manifest::write(&store.put(packed.config.as_bytes()).unwrap(), &[store.put(&layer).unwrap()]);
+    assert_eq!(store.put(&manifest).unwrap().digest, packed.digest);
+
+    let mut seen = Vec::new();
+    let note = |entry: files::PackedEntry, content: &mut dyn std::io::Read| {
+        seen.push(format!("{} {:?} {}", entry.path.display(), entry.kind, std::io::read_to_string(content)?));
+        Ok(())
+    };
+    files::unpack(&store, &packed.digest, note).unwrap();
+    assert_eq!(seen, [" Folder ", r#"a Link("/etc/passwd") "#, "b Folder ", "b/page File hello"]);
+
+    fs::File::open(folder.path().join("b/page")).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    assert_eq!(pack(1 << 20).unwrap().digest, packed.digest, "times do not count");
 }
 
 #[test]

@@ -58,6 +58,8 @@ pub enum EntryKind {
     Folder,
     /// A symbolic link to this target.
     Link(String),
+    /// A whole file or folder that the nodes' image stores hold under this reference. It is the only entry of its tree.
+    Stored(String),
 }
 
 /// The bytes of a file. They may be a secret, so `Debug` shows only their number. JSON has them in hexadecimal.
@@ -65,12 +67,33 @@ pub enum EntryKind {
 pub struct FileBytes(pub Vec<u8>);
 
 impl FileTree {
+    /// A tree whose content is in the image stores.
+    #[must_use]
+    pub fn stored(reference: String) -> Self {
+        Self(Vec::from([TreeEntry {
+            path: String::new(),
+            kind: EntryKind::Stored(reference),
+            uid: 0,
+            gid: 0,
+            mode: 0,
+        }]))
+    }
+
+    /// The reference, if the content is in the image stores.
+    #[must_use]
+    pub fn as_stored(&self) -> Option<&str> {
+        match &self.0.first()?.kind {
+            EntryKind::Stored(reference) => Some(reference),
+            EntryKind::File(_) | EntryKind::Folder | EntryKind::Link(_) => None,
+        }
+    }
+
     /// The bytes, if the tree is a single file.
     #[must_use]
     pub fn as_file(&self) -> Option<&[u8]> {
         match &self.0.first()?.kind {
             EntryKind::File(bytes) => Some(&bytes.0),
-            EntryKind::Folder | EntryKind::Link(_) => None,
+            EntryKind::Folder | EntryKind::Link(_) | EntryKind::Stored(_) => None,
         }
     }
 
@@ -82,6 +105,7 @@ impl FileTree {
                 EntryKind::File(bytes) => hash64(&bytes.0),
                 EntryKind::Folder => 0,
                 EntryKind::Link(target) => mix(1, hash64(target.as_bytes())),
+                EntryKind::Stored(reference) => mix(2, hash64(reference.as_bytes())),
             };
             mix(mix(digest, hash64(entry.path.as_bytes())), content)
         })

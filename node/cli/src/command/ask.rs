@@ -18,7 +18,7 @@ const WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) fn plan(client: &Client, args: &Plan) -> Done {
     let (stack, project) = deploy::read_project(&args.source)?;
-    let body = deploy::build_body(stack, project, &args.source)?;
+    let body = deploy::build_body(stack, project, &args.source, None)?;
     let answer: Value = client.post(&after("plan", args.listing.at_least), &body, WITHIN)?;
     show(&answer, &args.listing, |planned: Planned| {
         planned.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

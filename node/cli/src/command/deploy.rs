@@ -21,7 +21,7 @@ pub(super) fn run(client: &Client, args: &Deploy) -> Done {
     image::push_local_images(client, &mut project)?;
     let started = Instant::now();
     let awaited = args.wait.then(|| Awaited::new(&stack, &project));
-    let mut body = build_body(stack.clone(), project, &args.source)?;
+    let mut body = build_body(stack.clone(), project, &args.source, Some(client))?;
     body.waves = body.waves.filter(|_| !args.activate);
     body.ack = write::ack(&args.durability)?;
     body.timeout_ms = write::timeout_ms(&args.durability);
@@ -47,13 +47,19 @@ fn print_warnings(project: &mut Project) {
 }
 
 /// Prints the project's warnings, reads the paths that it mounts, and builds the request of a deploy or a plan.
-pub(super) fn build_body(stack: String, mut project: Project, source: &StackSource) -> Result<DeployBody, Failure> {
+/// Large read-only paths are pushed to `push_to`; a plan passes none.
+pub(super) fn build_body(
+    stack: String,
+    mut project: Project,
+    source: &StackSource,
+    push_to: Option<&Client>,
+) -> Result<DeployBody, Failure> {
     print_warnings(&mut project);
     let folder = project.folder.as_ref().and_then(|folder| Path::new(folder).join(".").canonicalize().ok());
     let folder = folder.map(|folder| folder.display().to_string());
     Ok(DeployBody {
         stack,
-        paths: local_paths::read(&project)?,
+        paths: local_paths::read(&project, push_to)?,
         options: DeployOptions { folder, replace: source.replace, keep_replicas: project.uncounted },
         services: project.services,
         waves: project.waves,

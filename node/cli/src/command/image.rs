@@ -1,6 +1,7 @@
 //! `dunlin image`, the push of local images before a deploy, and the progress of images on their way to nodes.
 
 mod engine;
+mod files;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,6 +17,8 @@ use dunlin_core::images::stored::name_to_look_up;
 use dunlin_core::images::{PullPolicy, Reference};
 use dunlin_gossip::model::Workload;
 use dunlin_store::{Digest, StoreError, archive};
+
+pub(super) use files::store_path;
 
 use super::Done;
 use super::listing::{fetch, show};
@@ -54,6 +57,11 @@ pub(super) fn run(client: &Client, args: &Image) -> Done {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Where a layer lies while it is compressed. `/tmp` is often in memory.
+fn scratch_folder() -> PathBuf {
+    std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from)
 }
 
 fn short_digest(digest: &str) -> String {
@@ -115,9 +123,7 @@ fn upload(client: &Client, image: LocalImageBody) -> Result<PushedImage, Failure
         let wanted = missing.layers.iter().filter_map(|id| Digest::parse(id)).collect();
         let saved = while_told(|| format!("{name}: the engine writes it out"), || engine::save(&image.id));
         let saved = saved.map_err(|error| Failure::failed(format!("the engine does not save {name}: {error}")))?;
-        // /tmp is often in memory.
-        let scratch = std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
-        let read = archive::read(saved, wanted, &scratch, |layer| {
+        let read = archive::read(saved, wanted, &scratch_folder(), |layer| {
             let text = format!("{name}: layer {} of {}, {}", sent.len() + 1, missing.layers.len(), bytes(layer.size));
             let path = format!("images/layers/{}", layer.diff_id);
             let stored: StoredLayer = while_told(|| text.clone(), || client.put(&path, layer.compress(), ASK))?;

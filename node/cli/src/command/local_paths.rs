@@ -5,26 +5,33 @@ use std::path::Path;
 
 use dunlin_agent::storage::disk;
 use dunlin_compose::Project;
-use dunlin_core::storage::{LocalPath, normalize};
+use dunlin_core::storage::{Kind, LocalPath, is_within, normalize};
+use dunlin_gossip::limits::MAX_SPEC;
 use dunlin_gossip::model::MountSource;
 use dunlin_gossip::wire::codec;
 
+use super::image;
+use crate::client::Client;
 use crate::failure::Failure;
 
 /// Bytes of content in one deploy. In hexadecimal they take half of the 8 MiB that an agent reads of a request.
 const MAX_CONTENT: usize = 2 << 20;
+/// Larger read-only content travels through the image store, and leaves the specification room for the rest.
+const MAX_INLINE: usize = MAX_SPEC / 2;
 
 /// Looks at each mounted path that lies beside the file, with the rights of whoever deploys.
+/// Large read-only content is pushed to `push_to`.
 ///
 /// # Errors
 /// Such a path cannot be looked at.
-pub(super) fn read(project: &Project) -> Result<BTreeMap<String, LocalPath>, Failure> {
-    let mounts = project.services.values().flat_map(|service| service.spec.workload.mounts());
-    let mounted: BTreeSet<String> = mounts
-        .filter_map(
-            |mount| if let MountSource::Host(host) = &mount.source { Some(normalize(&host.path)) } else { None },
-        )
-        .collect();
+pub(super) fn read(project: &Project, push_to: Option<&Client>) -> Result<BTreeMap<String, LocalPath>, Failure> {
+    let (mut mounted, mut written) = (BTreeSet::new(), BTreeSet::new());
+    for mount in project.services.values().flat_map(|service| service.spec.workload.mounts()) {
+        if let MountSource::Host(host) = &mount.source {
+            mounted.insert(normalize(&host.path));
+            written.extend((!mount.read_only).then(|| normalize(&host.path)));
+        }
+    }
     let (mut paths, mut room) = (BTreeMap::new(), MAX_CONTENT);
     for (path, usage) in project.paths.iter().filter(|(path, _)| mounted.contains(*path)) {
         let may_travel = usage.is_beside && !usage.is_shared;
@@ -35,8 +42,13 @@ pub(super) fn read(project: &Project) -> Result<BTreeMap<String, LocalPath>, Fai
             Err(error) => return Err(Failure::usage(format!("{path}: {error}"), "repair the path, or mount another")),
         };
         let (found, tree) = seen.unzip();
-        let tree =
-            tree.flatten().filter(|tree| room.checked_sub(codec::encode(tree).len()).map(|left| room = left).is_some());
+        let mut tree = tree.flatten();
+        let has_content = found.as_ref().is_some_and(|found| matches!(found.kind, Kind::File | Kind::Folder));
+        let is_read_only = !written.iter().any(|other| is_within(other, path) || is_within(path, other));
+        if has_content && is_read_only && tree.as_ref().is_none_or(|tree| codec::encode(tree).len() > MAX_INLINE) {
+            tree = image::store_path(push_to, path).or(tree);
+        }
+        let tree = tree.filter(|tree| room.checked_sub(codec::encode(tree).len()).map(|left| room = left).is_some());
         paths.insert(path.clone(), LocalPath { usage: *usage, found, tree });
     }
     Ok(paths)

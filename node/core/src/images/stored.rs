@@ -21,6 +21,8 @@ use crate::view::View;
 const HOST: &str = "dunlin.invalid/";
 /// The longest name. Engines allow 255 characters with the host, and 128 for a tag.
 const MAX_NAME: usize = 200;
+/// The largest read-only file or folder that travels through the stores. Each start of a replica writes a copy of it.
+pub const MAX_STORED_FILES: u64 = 256 << 20;
 
 /// An image in the nodes' stores. It displays as the reference for a specification.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -64,6 +66,26 @@ pub fn store_name(written: &str) -> Result<String, ImageProblem> {
     let name = format!("{}:{tag}", repository.to_ascii_lowercase());
     let is_valid = digest.is_none() && repository.split('/').all(is_word) && is_word(tag) && name.len() <= MAX_NAME;
     if is_valid { Ok(name) } else { Err(ImageProblem::InvalidName { text: written.to_string() }) }
+}
+
+/// The name of the image that carries a file or folder: `files/LAST-PART:HASH-OF-THE-PATH`.
+#[must_use]
+pub fn files_name(path: &str) -> String {
+    let last = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    let words: Vec<&str> = last.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let last = if words.is_empty() { "path".to_string() } else { words.join("-") };
+    format!("files/{last:.64}:{:08x}", hash64(path.as_bytes()) >> 32)
+}
+
+/// The stored images that carry files of a container.
+pub fn files_of(workload: &Workload) -> impl Iterator<Item = StoredImage> {
+    workload.shipments().iter().filter_map(|shipment| StoredImage::parse(shipment.tree.as_stored()?))
+}
+
+/// All stored images that a service needs: its own, and those that carry its files.
+fn needed_by(service: &Service) -> impl Iterator<Item = StoredImage> {
+    let own = container(&service.spec).and_then(|container| StoredImage::parse(&container.image));
+    own.into_iter().chain(files_of(&service.spec.workload))
 }
 
 /// The name under which a deploy looks for a service's image in the stores. None if the service's image has a digest,
@@ -141,10 +163,12 @@ impl StoreFacts {
             let engine = with_engine.map(|header| header.platform.arch.clone());
             facts.members.insert(*node, Member { name: node_name(view, *node), engine });
         }
-        let image_of = |service: &Service| StoredImage::parse(&container(&service.spec)?.image);
-        facts.in_use = view.all_revisions().filter_map(|service| image_of(service)).collect();
-        for (key, force) in view.services() {
-            let Some(image) = image_of(&force.service) else { continue };
+        facts.in_use = view.all_revisions().flat_map(|service| needed_by(service)).collect();
+        let needs = view
+            .services()
+            .iter()
+            .flat_map(|(key, force)| needed_by(&force.service).map(move |image| (key, force, image)));
+        for (key, force, image) in needs {
             facts.services.entry(image.digest.clone()).or_default().push(key.to_string());
             for (node, _, alloc) in view.of_service(key).filter(|(_, _, alloc)| alloc.phase.is_live()) {
                 if matches!(alloc.phase, Phase::Pending | Phase::Starting) || alloc.revision != force.revision {
@@ -167,13 +191,14 @@ impl StoreFacts {
         peers
     }
 
-    /// Checks that some node can run an image. A cluster without any engine may get a fitting one later.
+    /// Checks that some node can run an image. A cluster without any engine may get a fitting one later,
+    /// and an image of files names no processor.
     ///
     /// # Errors
     /// All engines are on other processors.
     pub fn check_architecture(&self, name: &str, architecture: &str) -> Result<(), ImageProblem> {
         let offered: BTreeSet<&str> = self.members.values().filter_map(|member| member.engine.as_deref()).collect();
-        if offered.is_empty() || offered.contains(architecture) {
+        if architecture.is_empty() || offered.is_empty() || offered.contains(architecture) {
             return Ok(());
         }
         let offered = offered.into_iter().collect::<Vec<_>>().join(", ");

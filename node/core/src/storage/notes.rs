@@ -14,6 +14,7 @@ use super::FoundHome;
 use super::facts::{Cluster, Kind, LocalPath, Report, Survey, binds, copy_name};
 use super::paths::{Rules, Treatment, kind};
 use crate::contract::{Message, Problem, VolumeProblem};
+use crate::images::stored::MAX_STORED_FILES;
 use crate::text::listed;
 
 /// Endings by which a missing path looks like a file.
@@ -325,11 +326,13 @@ impl Obstacle {
                 format!("choose one with `dunlin volume home {} NODE` and deploy again", quoted(&volume.0)),
             ),
             Self::CannotTravel { path, target, here } => {
-                let (most, word) = (MAX_SPEC / 1_024, quoted(path));
+                let (most, stored, word) = (MAX_SPEC / 1_024, MAX_STORED_FILES >> 20, quoted(path));
                 let stay = here.as_ref().map(|here| format!(", or stay here with `dunlin volume home {word} {here}`"));
                 let copy = format!("copy it with `rsync -aR {word} {target}:/` to each node that may run it");
                 (
-                    format!("{path} is too large to travel ({most} KiB a service) or cannot be read"),
+                    format!(
+                        "{path} is too large to travel ({most} KiB a service, {stored} MiB if read-only) or cannot be read"
+                    ),
                     copy + stay.as_deref().unwrap_or_default(),
                 )
             }

@@ -289,7 +289,7 @@ fn files_that_outgrow_a_record_together_refuse_the_largest() {
     let world = config("/p/a:ro").mount("web", "/p/b:ro", BESIDE);
     let world =
         world.local(1, "/p/a", Kind::File, &[1; MAX_SPEC / 2]).local(1, "/p/b", Kind::File, &[1; MAX_SPEC / 2 + 9]);
-    assert!(world.refusal().starts_with("/p/b is too large to travel (96 KiB a service)"));
+    assert!(world.refusal().starts_with("/p/b is too large to travel (96 KiB a service,"));
 }
 
 #[test]

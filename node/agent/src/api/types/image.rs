@@ -50,7 +50,7 @@ pub struct LocalImageBody {
     pub name: String,
     /// The id that the engine gives it.
     pub id: String,
-    /// The processor that it is for, such as `amd64`.
+    /// The processor that it is for, such as `amd64`; empty for an image that only carries files.
     pub architecture: String,
     /// The digests of its uncompressed layers, the lowest first.
     pub diff_ids: Vec<String>,

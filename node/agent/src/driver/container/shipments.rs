@@ -4,13 +4,16 @@
 //! node ([`copies`]). A seed fills the folder of the host once.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Read, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Component, Path};
 
 use dunlin_core::contract::{StartFailure, StartSpec};
+use dunlin_core::images::stored::{StoredImage, files_of};
 use dunlin_core::storage::normalize;
 use dunlin_gossip::model::{EntryKind, FileTree, MountSource, Purpose, TreeEntry};
+use dunlin_store::files::{self, PackedEntry, PackedKind};
+use dunlin_store::{Digest, Store};
 
 use super::copies;
 use super::engine::Engine;
@@ -26,12 +29,20 @@ impl Engine {
         if spec.workload.shipments().is_empty() {
             return Ok(spec);
         }
-        let unpacked = blocking(move || unpack(&place, &mut spec).map(|()| spec)).await;
+        let (store, stored) = (self.image_store().ok(), files_of(&spec.workload).collect::<Vec<_>>());
+        let disk = store.as_ref().map(|store| store.disk.clone());
+        let unpacked = blocking(move || unpack(&place, disk.as_ref(), &mut spec).map(|()| spec)).await;
+        if let Some(store) = store.filter(|_| unpacked.is_err()) {
+            // The next start then fetches them again.
+            for digest in stored.into_iter().filter_map(|files| Digest::parse(&files.digest)) {
+                store.drop_if_damaged(&digest).await;
+            }
+        }
         unpacked.map_err(|error| StartFailure::Other(format!("its files could not be written: {error}")))
     }
 }
 
-fn unpack(place: &Place, spec: &mut StartSpec) -> io::Result<()> {
+fn unpack(place: &Place, store: Option<&Store>, spec: &mut StartSpec) -> io::Result<()> {
     let shipments = spec.workload.shipments().to_vec();
     let is_unused = |folder: &str| spec.data.iter().all(|used| used.0 != folder);
     for seed in shipments.iter().filter(|shipment| shipment.purpose == Purpose::Seed && is_unused(&shipment.source)) {
@@ -48,9 +59,10 @@ fn unpack(place: &Place, spec: &mut StartSpec) -> io::Result<()> {
         let copied = shipments.iter().find(|shipment| shipment.purpose == Purpose::Copy && shipment.source == source);
         let Some(tree) = copied.map(|shipment| &shipment.tree) else { continue };
         let own = folder.join(number.to_string());
-        match tree.as_file().filter(|_| !mount.read_only) {
-            Some(_) => copies::link(place, (&spec.replica.service, &mount.target), tree, &own)?,
-            None => write_tree(&own, tree)?,
+        match (tree.as_stored(), tree.as_file().filter(|_| !mount.read_only)) {
+            (Some(reference), _) => write_stored(store, reference, &own)?,
+            (None, Some(_)) => copies::link(place, (&spec.replica.service, &mount.target), tree, &own)?,
+            (None, None) => write_tree(&own, tree)?,
         }
         // The copy has its SELinux label already, and must not be created as a folder if the engine does not see it.
         (host.path, host.create, host.relabel) = (own.display().to_string(), false, String::new());
@@ -91,24 +103,49 @@ pub(in crate::driver) fn write_tree(root: &Path, tree: &FileTree) -> io::Result<
     Ok(())
 }
 
+/// Writes a file or folder from the image store to a path at which nothing is. Each start writes it anew, so nothing is synced.
+fn write_stored(store: Option<&Store>, reference: &str, root: &Path) -> io::Result<()> {
+    let digest = StoredImage::parse(reference).and_then(|files| Digest::parse(&files.digest));
+    let (store, digest) = store.zip(digest).ok_or_else(|| io::Error::other(format!("no store has {reference}")))?;
+    let write = |entry: PackedEntry, content: &mut dyn Read| {
+        let path = if entry.path.as_os_str().is_empty() { root.to_owned() } else { root.join(&entry.path) };
+        match &entry.kind {
+            PackedKind::File => io::copy(content, &mut create_file(&path)?).map(drop)?,
+            PackedKind::Folder => fs::create_dir(&path)?,
+            PackedKind::Link(target) => symlink(target, &path)?,
+        }
+        set_owner_and_mode(&path, (entry.uid, entry.gid), entry.mode)
+    };
+    files::unpack(store, &digest, write).map_err(io::Error::other)
+}
+
+fn create_file(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
 fn write_entry(path: &Path, entry: &TreeEntry) -> io::Result<()> {
-    let mode = match &entry.kind {
+    match &entry.kind {
         EntryKind::File(bytes) => {
-            let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+            let mut file = create_file(path)?;
             file.write_all(&bytes.0)?;
             file.sync_data()?;
-            Some(entry.mode)
         }
-        EntryKind::Folder => {
-            fs::create_dir(path)?;
-            // An agent that is not root has to fill the folder, and to remove it.
-            Some(entry.mode | 0o700)
-        }
-        EntryKind::Link(target) => symlink(target, path).map(|()| None)?,
-    };
+        EntryKind::Folder => fs::create_dir(path)?,
+        EntryKind::Link(target) => symlink(target, path)?,
+        EntryKind::Stored(_) => return Err(io::Error::other("stored files can only be mounted as a copy")),
+    }
+    set_owner_and_mode(path, (entry.uid, entry.gid), entry.mode)
+}
+
+fn set_owner_and_mode(path: &Path, (uid, gid): (u32, u32), mode: u32) -> io::Result<()> {
     // Only root can give files away. The files of any other agent belong to its own user.
-    let _kept_by_the_agent = lchown(path, Some(entry.uid), Some(entry.gid));
-    let Some(mode) = mode else { return Ok(()) };
+    let _kept_by_the_agent = lchown(path, Some(uid), Some(gid));
+    let kind = fs::symlink_metadata(path)?.file_type();
+    if kind.is_symlink() {
+        return Ok(());
+    }
+    // An agent that is not root has to fill a folder, and to remove it.
+    let mode = if kind.is_dir() { mode | 0o700 } else { mode };
     share(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode & 0o777))
 }

@@ -230,6 +230,10 @@ impl Container {
             Some(applied) => applied?,
             None => return Ok(None),
         }
+        match self.attend(engine.fetch_files(&spec.workload), spec.attempt, &mut lease, orders).await {
+            Some(fetched) => fetched?,
+            None => return Ok(None),
+        }
         let id = match self.engine.make(spec).await {
             Ok(id) => id,
             Err(NotStarted::Failed(failure)) => return Err(failure),

@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::query_parameters::CreateImageOptionsBuilder;
-use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, StartFailure};
-use dunlin_core::images::stored::StoredImage;
+use dunlin_core::contract::{FETCH_PATIENCE, FetchOutcome, Problem, StartFailure};
+use dunlin_core::images::stored::{StoredImage, files_of};
+use dunlin_gossip::model::Workload;
 use futures_util::StreamExt;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::digests::abbreviate;
 use super::{Engine, call, reference, status, stored, text, unanswered};
-use crate::images::ImageStore;
+use crate::images::{ImageStore, parse_digest};
 
 /// How long a start waits for a missing image: less than the core waits for the answer to a start (5 minutes), so that
 /// the reason told is ours.
@@ -138,8 +139,38 @@ impl Engine {
     /// Waits for an image from the nodes' stores. May be dropped at any time: the image comes all the same.
     async fn install(&self, image: StoredImage, local_name: String) -> Result<(), StartFailure> {
         let store = self.image_store().map_err(|problem| StartFailure::Other(problem.to_string()))?;
-        let install = stored::install(store, self.client()?, image.clone(), local_name.clone());
-        let why = match timeout(PATIENCE, self.pulls.bring(&local_name, install)).await {
+        self.await_stored(&image, stored::install(store, self.client()?, image.clone(), local_name)).await
+    }
+
+    /// Waits for the files of a container that travel through the stores. May be dropped at any time, as a pull may.
+    pub(in crate::driver) async fn fetch_files(&self, workload: &Workload) -> Result<(), StartFailure> {
+        for files in files_of(workload).collect::<Vec<_>>() {
+            let store = self.image_store().map_err(|problem| StartFailure::Other(problem.to_string()))?;
+            // Files that are here must not wait for a turn behind slow pulls.
+            if store
+                .disk
+                .entries()
+                .iter()
+                .any(|entry| entry.digest.as_str() == files.digest && entry.name == files.name)
+            {
+                continue;
+            }
+            let wanted = files.clone();
+            let fetch = async move {
+                let digest = parse_digest(&wanted.digest).map_err(|problem| Problem::from(problem).to_string())?;
+                store.fetch(&wanted.name, &digest, 0).await.map(drop).map_err(|problem| problem.to_string())
+            };
+            self.await_stored(&files, fetch).await?;
+        }
+        Ok(())
+    }
+
+    async fn await_stored(
+        &self,
+        image: &StoredImage,
+        fetch: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) -> Result<(), StartFailure> {
+        let why = match timeout(PATIENCE, self.pulls.bring(&image.to_string(), fetch)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(why)) => format!("did not reach this node: {why}"),
             Err(_) => "is still on its way to this node, which tries again later".to_owned(),

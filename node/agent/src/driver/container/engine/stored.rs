@@ -49,7 +49,7 @@ impl Drivers {
 }
 
 impl Engine {
-    pub(super) fn image_store(&self) -> Result<Arc<ImageStore>, Problem> {
+    pub(in crate::driver) fn image_store(&self) -> Result<Arc<ImageStore>, Problem> {
         let absent = || ImageProblem::StoreFailed { error: "these drivers have no store".to_owned() }.into();
         self.pulls.store.get().cloned().ok_or_else(absent)
     }

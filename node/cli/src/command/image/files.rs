@@ -1,0 +1,49 @@
+//! Sends large read-only files and folders through the image store, since a specification has no room for them.
+
+use std::path::Path;
+
+use dunlin_agent::api::types::image::{LocalImageBody, MissingParts, PushBody, PushedImage, StoredLayer};
+use dunlin_core::images::stored::{MAX_STORED_FILES, StoredImage, files_name};
+use dunlin_gossip::model::FileTree;
+use dunlin_store::Digest;
+use dunlin_store::files::Packed;
+
+use super::{ASK, COPY, scratch_folder};
+use crate::client::Client;
+use crate::failure::Failure;
+
+/// Returns a tree that only refers to the content of a path. With a client, it pushes that content; a plan passes none.
+///
+/// None if the path is too large or cannot be pushed. The agent then decides as for any path that cannot travel.
+pub(in crate::command) fn store_path(client: Option<&Client>, path: &str) -> Option<FileTree> {
+    let warn = |why: &str| eprintln!("warning: {path} does not travel: {why}");
+    let packed = match Packed::new(Path::new(path), MAX_STORED_FILES, &scratch_folder()) {
+        Ok(packed) => packed?,
+        // A folder that is closed to this user is the nodes' own.
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => return None,
+        Err(error) => {
+            warn(&error.to_string());
+            return None;
+        }
+    };
+    let name = files_name(path);
+    let reference = match client {
+        Some(client) => push(client, name, &packed).inspect_err(|failure| warn(failure.what())).ok()?,
+        None => StoredImage { name, digest: packed.digest.to_string() }.to_string(),
+    };
+    Some(FileTree::stored(reference))
+}
+
+fn push(client: &Client, name: String, packed: &Packed) -> Result<String, Failure> {
+    let (id, diff_ids) = (Digest::of(packed.config.as_bytes()).to_string(), vec![packed.diff_id.to_string()]);
+    let image = LocalImageBody { name, id, architecture: String::new(), diff_ids };
+    let missing: MissingParts = client.post("images/prepare", &image, ASK)?;
+    if !missing.layers.is_empty() {
+        let _stored: StoredLayer = client.put(&format!("images/layers/{}", packed.diff_id), packed.layer(), ASK)?;
+    }
+    let pushed: PushedImage = client.post("images", &PushBody { image, config: Some(packed.config.clone()) }, COPY)?;
+    if let Some(why) = &pushed.warning {
+        eprintln!("warning: only this node has {}: {why}", pushed.reference);
+    }
+    Ok(pushed.reference)
+}
