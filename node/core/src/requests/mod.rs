@@ -49,6 +49,9 @@ const DOWN: &str = "down, and without this until they are back";
 /// A write this old that was never seen here has been superseded, if this node has synced since.
 const OLD: Duration = Duration::from_secs(60);
 
+/// `Ok` if a request is under way and is answered later. `Err` has the reply that is due at once.
+type Started = Result<(), Reply>;
+
 /// A write on its way: which request, for whom, and what its author should know.
 struct Asked<'a> {
     id: RequestId,
@@ -75,14 +78,7 @@ impl Node {
     }
 
     /// Ok: the answer comes later. Err: this is the answer.
-    fn request(
-        &mut self,
-        id: RequestId,
-        asker: &Asker,
-        request: Request,
-        now: Instant,
-        wall: Wall,
-    ) -> Result<(), Reply> {
+    fn request(&mut self, id: RequestId, asker: &Asker, request: Request, now: Instant, wall: Wall) -> Started {
         let asked = |warnings| Asked { id, asker, warnings };
         let quiet = || asked(Vec::new());
         match request {
