@@ -47,8 +47,10 @@ fn succeed(host: &Host, args: &[&str]) -> String {
 
 /// What a shell line prints in the container of a service on this host.
 fn run_in(host: &Host, service: &str, line: &str) -> String {
-    let id = host.docker(&["ps", "--quiet", "--filter", &format!("name={service}")]).expect("docker ps");
-    host.docker(&["exec", id.trim(), "sh", "-c", line]).expect("docker exec").trim().to_owned()
+    let listed = host.docker(&["ps", "--format", "{{.ID}} {{.Label \"dunlin.replica\"}}"]).expect("docker ps");
+    let mut containers = listed.lines().filter_map(|line| line.split_once(' '));
+    let (id, _) = containers.find(|(_, replica)| replica.contains(service)).expect("a container");
+    host.docker(&["exec", id, "sh", "-c", line]).expect("docker exec").trim().to_owned()
 }
 
 #[test]
