@@ -4,7 +4,7 @@
 //! what `docker save` writes, and writes what `docker load` reads. [`files`] packs a folder as an image.
 //! Every call blocks, and none holds a layer in memory.
 //!
-//! Never here: sockets, peers, clocks, and the decision which images a node needs.
+//! Never here: sockets, peers, and the decision which images a node needs.
 
 pub mod archive;
 mod blobs;
