@@ -157,6 +157,7 @@ impl Node {
         config.header.flaps = holddown::at_boot(&gossip, me, config.crashed);
         let network = Network::load(gossip.state(), me, &mut config.header);
         view.set_header(me, Some(Arc::new(config.header.clone())));
+        view.restart_network_versions();
         let start = Start::new(&gossip, me, now);
         let majority = Majority::new(gossip.state(), me, now);
         let merges = Merges::load(gossip.state(), me);

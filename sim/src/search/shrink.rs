@@ -430,7 +430,7 @@ mod tests {
         world.run();
         let sought = Sought::of(&world, 0).ok_or("it keeps all promises")?;
         let service = sought.service.as_ref().map(ToString::to_string);
-        assert_eq!((sought.which.as_deref(), service.as_deref()), (Some("dark:"), Some("sim/db")));
+        assert_eq!((sought.which.as_deref(), service.as_deref()), (Some("dark"), Some("sim/db")));
         let mut unseen = |_: Progress| {};
         let mut search = Search { sought, budget: 10, runs: 0, seed: 1, best: None, progress: &mut unseen };
         let only = |name: &str| {

@@ -96,6 +96,12 @@ impl View {
         &self.addressing
     }
 
+    /// Sets both counters to their first values, so that a new node does not depend on the order in which it read its disk.
+    pub(crate) const fn restart_network_versions(&mut self) {
+        self.addressing.map_version = 1;
+        self.addressing.claims_version = 1;
+    }
+
     /// The specification that says which networks a service is in: the one in force, a staged one, or its last.
     pub(crate) fn network_spec(&self, service: &ServiceKey) -> Option<&Service> {
         let in_force = self.services.get(service).map(|force| &force.service);
