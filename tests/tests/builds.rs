@@ -87,7 +87,7 @@ fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
 
     write("web/page", b"second");
     let first = revisions();
-    assert!(succeed(builder, &deploy).contains("using the local image shop-web"));
+    assert!(succeed(builder, &deploy).contains("using the stored image shop-web"));
     succeed(other, &[&deploy[..], &["--no-build"]].concat());
     assert_eq!(revisions(), first);
     assert_eq!(builder.json(&plan).expect("a plan")["changes"], serde_json::json!([]));
@@ -95,6 +95,12 @@ fn built_images_run_on_another_host_and_change_only_with_a_new_build() {
     let rebuild = [&deploy[..], &["--build"]].concat();
     succeed(builder, &rebuild);
     assert_eq!(run_in(other, "worker", line), "hello worker second");
+
+    write("web/page", b"third");
+    succeed(other, &rebuild);
+    let third = revisions();
+    succeed(builder, &deploy);
+    assert_eq!(revisions(), third, "the first host's older build does not come back");
 
     write("web/Dockerfile", b"FROM scratch AS app\nCOPY absent /\n");
     let (second, failed) = (revisions(), builder.dunlin(&rebuild));

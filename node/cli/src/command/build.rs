@@ -6,22 +6,26 @@ use std::collections::BTreeSet;
 
 use dunlin_agent::api::types::registry::RegistryDigest;
 use dunlin_compose::{Build, Project};
+use dunlin_core::images::stored::{StoredImage, store_name};
 use dunlin_core::images::{PullPolicy, Reference};
-use dunlin_gossip::model::{ServiceName, Workload};
+use dunlin_gossip::model::{Image, ServiceName, Workload};
 
 use self::docker::{Builder, LocalImage};
 use super::image;
 use crate::args::BuildFlags;
 use crate::client::{Client, percent};
 use crate::failure::{Failure, Kind};
+use crate::rows::ImageRow;
 
 /// Where the nodes get the image of a service that has `build`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Source {
     /// A new build, through the store.
     NewBuild,
     /// The image that the local engine has, through the store.
     LocalImage,
+    /// The image that the cluster's store has. Another host may have built it after this one built its own.
+    Store,
     /// Wherever they would get it without `build`.
     Elsewhere,
 }
@@ -33,12 +37,13 @@ struct Facts<'a> {
     policy: Option<PullPolicy>,
     may_pull: bool,
     local: Option<LocalImage>,
+    is_stored: bool,
 }
 
 impl Facts<'_> {
     /// Decides as `docker compose up` does. The registry is asked only if its answer matters.
     fn source(&self, is_in_registry: impl FnOnce() -> bool) -> Source {
-        let Self { build, flags, policy, may_pull, local } = *self;
+        let Self { build, flags, policy, may_pull, local, is_stored } = *self;
         if flags.build || (build.is_always_built && !flags.no_build) {
             return Source::NewBuild;
         }
@@ -52,7 +57,9 @@ impl Facts<'_> {
         match local {
             _ if asks && build.has_image_key && may_pull && is_in_registry() => Source::Elsewhere,
             Some(LocalImage::FromRegistry) if build.has_image_key => Source::Elsewhere,
+            Some(LocalImage::BuiltByDeploy) if is_stored => Source::Store,
             Some(_) => Source::LocalImage,
+            None if flags.no_build && is_stored => Source::Store,
             None if flags.no_build => Source::Elsewhere,
             None => Source::NewBuild,
         }
@@ -64,36 +71,57 @@ pub(super) fn build_images(client: &Client, project: &mut Project, flags: BuildF
     if project.builds.is_empty() {
         return Ok(());
     }
-    let builder = match Builder::find() {
-        Ok(builder) => builder,
-        Err(why) => return check_without_builder(project, flags, &why),
+    let stored: Vec<ImageRow> = match client.get("images") {
+        Ok(stored) => stored,
+        // An agent of the first version has no store.
+        Err(failure) if !flags.build && project.builds.values().all(|build| build.has_image_key) => {
+            eprintln!("warning: nothing is built, and nodes use each service's 'image': {}", failure.what());
+            return Ok(());
+        }
+        Err(failure) => return Err(failure),
     };
-    let mut run = Run { builder, project, flags, built: BTreeSet::new() };
-    let mut local_names = BTreeSet::new();
-    for name in start_order(project) {
-        let (Some(build), Some(service)) = (project.builds.get(name), project.services.get(name)) else { continue };
-        let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
-        let (policy, local) = (project.pulls.get(name).copied(), Builder::inspect(&build.image));
-        match (Facts { build, flags, policy, may_pull, local }).source(|| is_in_registry(client, &build.image)) {
-            Source::Elsewhere => continue,
-            Source::NewBuild => run.build(name)?,
-            Source::LocalImage if run.built.contains(name) => {}
-            Source::LocalImage => eprintln!("{name}: using the local image {}; --build builds it again", build.image),
+    let mut sources = match Builder::find() {
+        Ok(builder) => Run { builder, project, flags, built: BTreeSet::new() }.build_all(client, &stored)?,
+        Err(why) => {
+            check_without_builder(project, flags, &why)?;
+            let source =
+                |build: &Build| if flags.no_build || build.is_always_built { Source::Store } else { Source::Elsewhere };
+            project.builds.iter().map(|(name, build)| (name.clone(), source(build))).collect()
         }
-        local_names.insert(build.image.clone());
-    }
-    // Nothing is uploaded before every build has succeeded.
-    for local_name in local_names {
-        let reference = image::push(client, &local_name)?;
-        for service in project.services.values_mut() {
-            if let Workload::Docker(container) = &mut service.spec.workload
-                && container.image == local_name
-            {
-                container.image.clone_from(&reference);
+    };
+    // Nothing is uploaded before every build has succeeded. New images come first, since services may share a name.
+    sources.sort_by_key(|(_, source)| *source);
+    for (name, source) in &sources {
+        let Some(image) = project.builds.get(name).map(|build| build.image.clone()) else { continue };
+        let reference = match (source, find_stored(&stored, &image)) {
+            _ if containers_of(project, &image).next().is_none() => continue,
+            (Source::NewBuild | Source::LocalImage, _) => image::push(client, &image)?,
+            (Source::Store, Some(found)) => found.to_string(),
+            // The agent would prefer a stored build of this name, however old.
+            (Source::Elsewhere, Some(_)) => {
+                project.pulls.insert(name.clone(), PullPolicy::Always);
+                continue;
             }
-        }
+            (Source::Store | Source::Elsewhere, None) => continue,
+        };
+        containers_of(project, &image).for_each(|container| container.image.clone_from(&reference));
     }
     Ok(())
+}
+
+/// The image that was pushed last under this name.
+fn find_stored(stored: &[ImageRow], image: &str) -> Option<StoredImage> {
+    let name = store_name(image).ok()?;
+    let row = stored.iter().find(|row| row.current && row.name == name)?;
+    Some(StoredImage { name, digest: row.digest.clone() })
+}
+
+/// The project's containers that name this image.
+fn containers_of<'a>(project: &'a mut Project, image: &'a str) -> impl Iterator<Item = &'a mut Image> {
+    project.services.values_mut().filter_map(move |service| match &mut service.spec.workload {
+        Workload::Docker(container) => (container.image == image).then_some(container),
+        Workload::Exec(_) => None,
+    })
 }
 
 /// Without a builder a deploy goes on if the nodes can get every image elsewhere.
@@ -140,6 +168,31 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
+    /// Decides the source of each service's image, and builds those that are due.
+    fn build_all(mut self, client: &Client, stored: &[ImageRow]) -> Result<Vec<(ServiceName, Source)>, Failure> {
+        let (project, flags, mut sources) = (self.project, self.flags, Vec::new());
+        for name in start_order(project) {
+            let Some((build, service)) = project.builds.get(name).zip(project.services.get(name)) else { continue };
+            let may_pull = matches!(&service.spec.workload, Workload::Docker(container) if container.may_pull());
+            let (policy, local) = (project.pulls.get(name).copied(), Builder::inspect(&build.image));
+            let is_stored = find_stored(stored, &build.image).is_some();
+            let facts = Facts { build, flags, policy, may_pull, local, is_stored };
+            let source = facts.source(|| is_in_registry(client, &build.image));
+            match source {
+                Source::NewBuild => self.build(name)?,
+                Source::LocalImage | Source::Store if !self.built.contains(name) => {
+                    let which = if source == Source::Store { "stored" } else { "local" };
+                    eprintln!("{name}: using the {which} image {}; --build builds it again", build.image);
+                }
+                Source::LocalImage | Source::Store | Source::Elsewhere => {}
+            }
+            sources.push((name.clone(), source));
+        }
+        // A service may have been built as another one's base.
+        sources.iter_mut().filter(|(name, _)| self.built.contains(name)).for_each(|(_, it)| *it = Source::NewBuild);
+        Ok(sources)
+    }
+
     /// Builds a service's image once, after the images that it needs. The parser has refused cycles.
     fn build(&mut self, name: &'a ServiceName) -> Result<(), Failure> {
         let builds = &self.project.builds;
@@ -169,6 +222,10 @@ mod tests {
             ("build", Some(BuiltByDeploy), Source::NewBuild),
             ("build --no-build", Some(BuiltByDeploy), Source::LocalImage),
             ("--no-build", None, Source::Elsewhere),
+            ("stored", Some(BuiltByDeploy), Source::Store),
+            ("stored", Some(BuiltByHand), Source::LocalImage),
+            ("stored", None, Source::NewBuild),
+            ("stored build --no-build", None, Source::Store),
             ("image", None, Source::NewBuild),
             ("image in-registry", None, Source::Elsewhere),
             ("image in-registry --build", None, Source::NewBuild),
@@ -188,6 +245,7 @@ mod tests {
                 policy: has("always").then_some(PullPolicy::Always),
                 may_pull: !has("never"),
                 local,
+                is_stored: has("stored"),
             };
             assert_eq!(facts.source(|| has("in-registry")), expected, "{words} {local:?}");
         }

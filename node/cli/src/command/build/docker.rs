@@ -219,7 +219,7 @@ fn plain_options(build: &Build) -> Vec<BuildOption> {
     let table: [(&'static str, &'static str, Vec<String>); 16] = [
         ("image", "--tag", vec![build.image.clone()]),
         ("tags", "--tag", build.tags.clone()),
-        ("args", "--build-arg", assigned(&build.args)),
+        ("args", "--build-arg", build.args.iter().map(build_argument).collect()),
         ("labels", "--label", assigned(&build.labels)),
         ("labels", "--label", vec![format!("{BUILT_LABEL}={}", build.image)]),
         ("target", "--target", one(&build.target)),
@@ -258,6 +258,11 @@ fn location(context: &BuildContext, all: &BTreeMap<ServiceName, Build>) -> Resul
 /// The builder reads the value of `--secret` as one line of CSV.
 fn csv_field(text: &str) -> String {
     if text.contains([',', '"']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text.to_owned() }
+}
+
+/// `NAME=VALUE`, or only the name if `docker` inherits that value. Every user of the host can read a command line.
+fn build_argument((name, value): (&String, &String)) -> String {
+    if std::env::var(name).is_ok_and(|set| set == *value) { name.clone() } else { format!("{name}={value}") }
 }
 
 #[cfg(test)]
