@@ -45,7 +45,7 @@ fn succeed(host: &Host, args: &[&str]) -> String {
     said(&output)
 }
 
-/// What a shell line prints in the container of a service on this host.
+/// The output of a shell line in the container of a service on this host.
 fn run_in(host: &Host, service: &str, line: &str) -> String {
     let listed = host.docker(&["ps", "--format", "{{.ID}} {{.Label \"dunlin.replica\"}}"]).expect("docker ps");
     let mut containers = listed.lines().filter_map(|line| line.split_once(' '));

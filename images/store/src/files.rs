@@ -15,7 +15,7 @@ use crate::digest::Hasher;
 use crate::{Descriptor, Digest, Manifest, Store, StoreError};
 
 const ROOT: &str = "root";
-/// What an entry counts besides its content: its header, and the padding on average.
+/// The size of an entry besides its content: its header, and the padding on average.
 const ENTRY_COST: u64 = 1_024;
 
 /// A file or folder that is ready for upload.

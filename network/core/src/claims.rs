@@ -1,4 +1,4 @@
-//! Who has a subnet or a virtual address when several claim it. The result does not depend on the order of arrival.
+//! Decides who has a subnet or a virtual address when several claim it. The result does not depend on the order of arrival.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

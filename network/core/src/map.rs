@@ -74,7 +74,7 @@ pub struct Service {
     pub links: BTreeMap<String, ServiceName>,
     /// Names that only this service uses, for other names of its networks.
     pub external_links: BTreeMap<String, String>,
-    /// What its name resolves to.
+    /// The kind of address to which its name resolves.
     pub endpoint_mode: EndpointMode,
     /// Its virtual address. Services that run on the host's network have none. No two services of a map share one.
     pub virtual_address: Option<Ipv4Addr>,

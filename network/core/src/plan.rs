@@ -1,4 +1,4 @@
-//! What one host's tunnel and firewall must do.
+//! The plan for one host's tunnel and firewall.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -44,7 +44,7 @@ pub enum PoolError {
 }
 
 impl PoolError {
-    /// What is wrong, for people.
+    /// The error, as text for people.
     #[must_use]
     pub fn cause(&self) -> String {
         match self {
@@ -54,7 +54,7 @@ impl PoolError {
         }
     }
 
-    /// What to do about it, for people.
+    /// The remedy, as text for people.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

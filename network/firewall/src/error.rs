@@ -28,7 +28,7 @@ pub enum Error {
     /// A system call failed.
     #[error("cannot {action}: {source}")]
     Io {
-        /// What was tried.
+        /// The action that failed.
         action: &'static str,
         /// The kernel's answer.
         source: io::Error,

@@ -134,7 +134,7 @@ impl Backend {
     }
 }
 
-/// What [`update`] does with our rules.
+/// The change that [`update`] makes to our rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
     /// Writes them anew: those of an earlier run may name another port.

@@ -111,9 +111,9 @@ fn missing_from<'a, T>(
 pub(crate) struct Table {
     family: Family,
     name: String,
-    /// What the kernel has, and the table's handle there; none if that is unknown.
+    /// The contents in the kernel, and the table's handle there; none if that is unknown.
     loaded: Option<(Contents, u64)>,
-    /// What the kernel has yet to get.
+    /// The contents that the kernel has yet to get.
     pending: Option<Contents>,
 }
 

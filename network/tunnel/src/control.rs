@@ -26,7 +26,7 @@ const MAX_MESSAGE: u64 = 16 << 20;
 const ACTIONS: [(Action, &str); 4] =
     [(Action::Configure, "configure"), (Action::Call, "call"), (Action::Reset, "reset"), (Action::Remove, "remove")];
 
-/// What the controlling side asks of the process.
+/// A request of the controlling side to the process.
 #[derive(Debug)]
 pub(crate) enum Request {
     /// Asks for a [`Summary`].

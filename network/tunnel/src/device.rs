@@ -16,7 +16,7 @@ use crate::{Config, Error, PublicKey, relay_port};
 /// How long a process that is exiting may still hold the UDP port or the TUN device.
 const RELEASE_TIME: Duration = Duration::from_secs(1);
 
-/// Who encrypts the packets.
+/// The kind of device that encrypts the packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The kernel's WireGuard.

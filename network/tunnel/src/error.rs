@@ -26,7 +26,7 @@ pub enum Error {
     /// Any other failure of a system call.
     #[error("cannot {action}: {source}")]
     Io {
-        /// What was attempted, as a verb phrase.
+        /// The action that failed, as a verb phrase.
         action: &'static str,
         /// The system's error.
         source: io::Error,

@@ -73,7 +73,7 @@ pub(crate) struct PeerUpdate {
     pub(crate) has_keepalive: bool,
 }
 
-/// What a device does with a peer besides storing its settings.
+/// An action of a device on a peer besides storing its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Sends nothing.

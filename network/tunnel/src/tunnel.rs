@@ -22,7 +22,7 @@ const AUDIT_PERIOD: Duration = Duration::from_secs(30);
 /// How long the packets of a relayed peer go to its direct endpoint on trial. They are lost if that does not work.
 const TRIAL_TIME: Duration = Duration::from_millis(20);
 
-/// What [`Tunnel::open`] needs.
+/// The settings for [`Tunnel::open`].
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The device's name, at most 15 bytes.

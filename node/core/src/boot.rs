@@ -109,7 +109,7 @@ impl View {
     }
 }
 
-/// What many nodes boot from alike, put together once: see [`gossip::Base`](dunlin_gossip::contract::Base).
+/// The state from which many nodes boot alike, put together once: see [`gossip::Base`](dunlin_gossip::contract::Base).
 #[derive(Clone, Debug)]
 pub struct Base {
     pub(crate) gossip: GossipBase,

@@ -288,7 +288,7 @@ impl Node {
         &self.gossip
     }
 
-    /// What subsystems may read. Use `snapshot!` where one of them is borrowed mutably.
+    /// The state that subsystems may read. Use `snapshot!` where one of them is borrowed mutably.
     pub(crate) const fn snapshot(&self) -> Snapshot<'_> {
         snapshot!(self)
     }

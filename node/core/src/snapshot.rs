@@ -22,7 +22,7 @@ const SCAN_LIMIT: usize = 8;
 /// Records that are written together: each register with its new value, or none to delete it.
 pub(crate) type Batch = Vec<(RecordId, Option<Vec<u8>>)>;
 
-/// What this node knows about the cluster and about itself.
+/// This node's knowledge of the cluster and of itself.
 #[derive(Clone, Copy)]
 pub(crate) struct Snapshot<'a> {
     pub(crate) me: NodeId,

@@ -1,4 +1,4 @@
-//! What the checkers remember during a run, and the violations that they found.
+//! The state of the checkers during a run, and the violations that they found.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Violation {
     pub at_s: f64,
     /// The whole text: seed, time, `what` and `again`.
     pub detail: String,
-    /// What happened and where, with the last events.
+    /// A description of the violation, with the last events.
     pub what: String,
     /// The command that repeats the run.
     pub again: Option<String>,

@@ -4,7 +4,7 @@ use dunlin_gossip::model::{ReplicaKey, ServiceKey};
 
 use crate::world::net::HostNo;
 
-/// What a violation is about, the most important first. The search for its causes starts from these.
+/// The subjects of a violation, the most important first. The search for its causes starts from these.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Subjects {
     pub(crate) hosts: Vec<HostNo>,

@@ -1,4 +1,4 @@
-//! What an agent finds on its host once it has started, and what it leaves behind when it ends.
+//! The start and the end of an agent on its host.
 
 use dunlin_core::contract::{DriverEvent, Input};
 

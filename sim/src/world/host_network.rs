@@ -43,7 +43,7 @@ impl Rules {
 #[derive(Debug, Default)]
 pub(crate) struct HostNetwork {
     has_engine: bool,
-    /// What its agent reports; none if the agent takes no part.
+    /// Its agent's report; none if the agent takes no part.
     pub(crate) report: Option<RouteReport>,
     /// The rules of the last announced map.
     rules: OnceCell<Option<Box<Rules>>>,

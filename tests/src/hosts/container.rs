@@ -38,7 +38,7 @@ impl Container {
     /// Runs a program of busybox inside it, with its resolver, and returns the output.
     ///
     /// # Errors
-    /// What the program said, if it failed.
+    /// The program's output, if it failed.
     pub fn run(&self, args: &[&str]) -> Result<String, String> {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.pid.to_string(), "--net", "--mount", "--uts", "/bin/busybox"]).args(args);

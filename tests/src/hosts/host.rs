@@ -132,7 +132,7 @@ impl Host {
     /// Runs a program on this host and returns its output.
     ///
     /// # Errors
-    /// What the program said, if it failed.
+    /// The program's output, if it failed.
     pub fn run(&self, program: &str, args: &[&str]) -> Result<String, String> {
         super::container::output_of(self.command(program).args(args))
     }
@@ -157,7 +157,7 @@ impl Host {
     /// Runs a command with `--json` and reads its document.
     ///
     /// # Errors
-    /// What the command said, and the agent's log.
+    /// The command's error output, and the agent's log.
     pub fn json(&self, args: &[&str]) -> Result<Value, String> {
         let output = self.dunlin(&[args, &["--json"]].concat());
         serde_json::from_slice(&output.stdout)

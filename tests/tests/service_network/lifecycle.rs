@@ -1,4 +1,4 @@
-//! What the network survives, and what stays when it is removed.
+//! Checks that the network survives restarts, and that its removal leaves nothing.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};

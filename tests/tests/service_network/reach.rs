@@ -1,4 +1,4 @@
-//! Who reaches whom, and by which names.
+//! Checks which containers reach each other, and by which names.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};

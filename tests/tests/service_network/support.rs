@@ -1,4 +1,4 @@
-//! What the tests of the service network share: a small server, open connections, and a look at a host.
+//! Shared parts of the tests of the service network: a small server, open connections, and a look at a host.
 
 use std::io::{Read as _, Result, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -69,7 +69,7 @@ pub enum WriteError {
 }
 
 impl WriteError {
-    /// What is wrong, for people.
+    /// The error, as text for people.
     #[must_use]
     pub fn cause(&self) -> String {
         match self {
@@ -88,7 +88,7 @@ impl WriteError {
         }
     }
 
-    /// What to do about it, for people.
+    /// The remedy, as text for people.
     #[must_use]
     pub fn remedy(&self) -> String {
         match self {

@@ -80,7 +80,7 @@ pub struct Attachment {
     pub is_internal: bool,
 }
 
-/// What the name of a service resolves to inside its networks.
+/// The kind of address to which a service's name resolves inside its networks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum EndpointMode {
     /// The service's virtual address.
@@ -102,7 +102,7 @@ pub struct ServiceNetworks {
     pub links: BTreeMap<String, ServiceName>,
     /// `external_links`: names that only this service uses, each for another name of its networks. All in lower case.
     pub external_links: BTreeMap<String, String>,
-    /// What its name resolves to.
+    /// The kind of address to which its name resolves.
     pub endpoint_mode: EndpointMode,
 }
 

@@ -106,7 +106,7 @@ pub struct Placing {
     pub skews: Vec<Skew>,
     /// Taints that do not keep a replica off a node.
     pub tolerations: Vec<Toleration>,
-    /// Who may preempt a replica.
+    /// The replicas that may preempt this one.
     pub preemptible: Preemptible,
     /// Rebalancing never moves a replica.
     pub stays: bool,

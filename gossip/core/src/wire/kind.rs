@@ -61,7 +61,7 @@ impl Kind {
     pub const AWAY: Self = Self(36);
     /// Which version of the wire a node speaks, if it is not the first ([`Declared`](super::Declared)).
     pub const DECLARED: Self = Self(37);
-    /// What a node of the first wave says of it ([`Verdict`](crate::model::Verdict)), key `RecordId::verdict`.
+    /// A first-wave node's verdict on it ([`Verdict`](crate::model::Verdict)), key `RecordId::verdict`.
     pub const VERDICT: Self = Self(38);
     /// That a node has yet to copy everything: on its own disk alone ([`owed_copy`](crate::engine::owed_copy)).
     ///

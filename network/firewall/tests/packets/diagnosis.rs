@@ -1,4 +1,4 @@
-//! What `diagnose` names, beside what real packets do.
+//! Compares the findings of `diagnose` with real packets.
 
 use dunlin_firewall::{Culprit, Finding, Sysctl, Traffic};
 

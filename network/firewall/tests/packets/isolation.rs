@@ -1,4 +1,4 @@
-//! Who reaches whom.
+//! Checks which containers and hosts reach each other.
 
 use nix::sys::socket::{getsockopt, sockopt};
 

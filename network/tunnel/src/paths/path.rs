@@ -23,7 +23,7 @@ const KEEPALIVE_BYTES: u64 = 64;
 const FIRST_TRIAL: Duration = Duration::from_secs(5);
 const LONGEST_TRIAL: Duration = Duration::from_secs(300);
 
-/// What a peer of the device stands for.
+/// The role of a peer of the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// Another host.

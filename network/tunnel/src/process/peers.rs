@@ -25,7 +25,7 @@ const PASSIVE_KEEPALIVE: Duration = Duration::from_secs(10);
 /// boringtun numbers a peer's sessions in the low byte of their index. The rest of the index is the peer's id.
 const SESSION_BITS: u32 = 8;
 
-/// What a datagram turned out to be.
+/// The meaning of a received datagram.
 pub(super) enum Received<'a> {
     /// An IP packet from a source address that its peer may use.
     Packet(&'a [u8]),
@@ -35,7 +35,7 @@ pub(super) enum Received<'a> {
     Nothing,
 }
 
-/// What all peers share.
+/// The state that all peers share.
 struct Identity {
     key: PrivateKey,
     public_key: x25519::PublicKey,

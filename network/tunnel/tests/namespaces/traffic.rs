@@ -1,4 +1,4 @@
-//! What passes the tunnel and what does not.
+//! Checks which packets pass the tunnel.
 
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};

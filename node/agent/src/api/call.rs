@@ -155,7 +155,7 @@ pub(crate) enum Call {
     Pinning(StackName, oneshot::Sender<Pinning>),
     /// The images that revisions name.
     ImagesInUse(oneshot::Sender<BTreeSet<String>>),
-    /// What the image store needs to know of the cluster.
+    /// The facts about the cluster that the image store needs.
     StoreFacts(oneshot::Sender<StoreFacts>),
     /// The live nodes that have a container engine, this node first.
     Engines(oneshot::Sender<Vec<NodeId>>),

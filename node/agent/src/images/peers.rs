@@ -28,7 +28,7 @@ const AT_A_TIME: usize = 32;
 /// How long all nodes together get for a question. A deploy asks one, so a node that has just died delays it by this.
 pub(crate) const SURVEY: Duration = Duration::from_secs(3);
 
-/// What one store asks of another.
+/// A request of one store to another.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Request {

@@ -18,7 +18,7 @@ const MAX_PINGED: usize = 32;
 /// The size of a packet that fits every path.
 const SMALL_PACKET: u16 = 64;
 
-/// What the loop knows of the network. [`Self::observe`] finds out the rest, off the loop.
+/// The loop's facts about the network. [`Self::observe`] finds out the rest, off the loop.
 #[derive(Debug)]
 pub(crate) struct Checkup {
     me: NodeId,

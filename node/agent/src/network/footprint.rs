@@ -14,7 +14,7 @@ use super::MTU;
 /// The beginning of the names of the tunnel device, the nftables table and the Docker networks.
 const PREFIX: &str = "dunlin-";
 
-/// What one data directory's agents set up on the host.
+/// The names and the port under which one data directory's agents set up the host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Footprint {
     tag: u16,
@@ -36,7 +36,7 @@ impl Footprint {
         serde_json::from_slice(&fs::read(file(data)).ok()?).ok()
     }
 
-    /// The same names with another port.
+    /// This footprint with another port.
     pub(super) const fn with_port(self, port: u16) -> Self {
         Self { port, ..self }
     }

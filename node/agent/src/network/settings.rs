@@ -1,4 +1,4 @@
-//! What an operator can say about the service network.
+//! The operator's settings for the service network.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;

@@ -56,9 +56,9 @@ pub enum Obstacle {
     /// A file or a socket cannot be had.
     #[error("cannot {action}: {source}")]
     System {
-        /// What the agent tried.
+        /// The action that failed.
         action: &'static str,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
 }
@@ -89,7 +89,7 @@ impl HostLock {
     }
 }
 
-/// What a node that takes part has opened.
+/// The devices and the lock of a node that takes part.
 struct Opened {
     lock: HostLock,
     tunnel: Tunnel,

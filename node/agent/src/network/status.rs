@@ -1,4 +1,4 @@
-//! What `status` and the metrics show of the service network.
+//! The state of the service network for `status` and the metrics.
 
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;

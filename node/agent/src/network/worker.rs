@@ -47,7 +47,7 @@ impl Part {
     }
 }
 
-/// What the loop hears from the network.
+/// A message from the network to the loop.
 #[derive(Debug)]
 pub(crate) enum Report {
     /// The host's routes, at first and at each change.
@@ -62,7 +62,7 @@ pub(crate) enum Report {
     Crashed,
 }
 
-/// What `status` and the metrics show of the worker.
+/// The worker's state for `status` and the metrics.
 #[derive(Debug)]
 pub(super) struct WorkerStatus {
     pub(super) device: String,

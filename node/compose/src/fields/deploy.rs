@@ -23,7 +23,7 @@ const RESTART: &str = "write \"no\", always, unless-stopped, on-failure or on-fa
 const CONDITION: &str = "write none, on-failure or any";
 const CONSTRAINT: &str = "write node.labels.NAME == VALUE, or != instead of ==";
 
-/// What `deploy.resources` says besides amounts of cpu and memory; see the same fields of a specification.
+/// The settings of `deploy.resources` besides amounts of cpu and memory; see the same fields of a specification.
 #[derive(Debug)]
 pub(crate) struct Demand {
     pub(crate) pids_limit: u64,

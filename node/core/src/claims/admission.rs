@@ -30,12 +30,12 @@ pub(crate) struct NewClaim<'a> {
     pub(crate) replaces: &'a [AllocId],
 }
 
-/// What an admitted claim gets.
+/// The resources that an admitted claim gets.
 pub(crate) struct Grant {
     pub(crate) epoch: Epoch,
     ports: Vec<PublishedPort>,
     devices: Vec<DeviceHold>,
-    /// What other claims leave of this node's resources.
+    /// The resources of this node that other claims leave.
     free: Resources,
 }
 

@@ -43,7 +43,7 @@ fn stop(reason: &str) -> Judgement {
     Judgement::Stop(reason.to_string())
 }
 
-/// What other claims on the same replica mean for an own allocation.
+/// The effect of other claims on the same replica on an own allocation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rivals {
     None,

@@ -56,7 +56,7 @@ impl View {
     }
 }
 
-/// What this node can do for a replica that fits nowhere.
+/// This node's options for a replica that fits nowhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Prospect {
     /// This node has this position among the nodes that could preempt.

@@ -28,7 +28,7 @@ const PLAN_LEAST: usize = 256;
 /// The pause after a claim that was not possible.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What other subsystems tell a round.
+/// The input of a round from other subsystems.
 #[derive(Clone, Copy)]
 pub(crate) struct Conditions {
     /// Since when this boot may claim. No ladder counts from earlier.
@@ -64,7 +64,7 @@ pub(crate) struct Round {
     isolated_until: Instant,
     now: Instant,
     wall: Wall,
-    /// What the plan cost, in the units of `Outputs::cost`.
+    /// The cost of the plan, in the units of `Outputs::cost`.
     pub(crate) cost: u64,
 }
 

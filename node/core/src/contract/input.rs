@@ -58,7 +58,7 @@ pub enum Input {
     Routes(Box<RouteReport>),
 }
 
-/// What the service network has to keep clear of on this host.
+/// This host's routes, which the service network has to avoid.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RouteReport {
     /// The host's IPv4 routes and the networks of its interfaces, without dunlin's own. Default routes are ignored.

@@ -111,7 +111,7 @@ pub fn pin(
     }
 }
 
-/// What a node says about an image name.
+/// A node's report on an image name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Presence {
     /// Its store has an image of that name.
@@ -140,7 +140,7 @@ pub struct Waiting {
     pub image: StoredImage,
 }
 
-/// What the store of a node needs to know of the cluster.
+/// The facts about the cluster that a node's store needs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoreFacts {
     /// The live nodes, this one included.

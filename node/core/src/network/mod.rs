@@ -43,7 +43,7 @@ const CHORES_PERIOD: Duration = Duration::from_secs(3_600);
 /// A node looks this often whether an address has finished its rest, or whether it may claim a subnet by now.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What the network may read.
+/// The state that the network may read.
 pub(crate) struct Context<'a> {
     pub(crate) view: &'a View,
     pub(crate) state: &'a State,
@@ -67,7 +67,7 @@ pub(crate) struct Container {
     pub(crate) is_movable: bool,
 }
 
-/// What the node has to do for the network.
+/// An action that the node carries out for the network.
 #[derive(Clone, Debug)]
 pub(crate) enum Effect {
     /// Put this address into an allocation's record.

@@ -1,4 +1,4 @@
-//! What a deploy says about nodes that take no part in the service network.
+//! The warning of a deploy about nodes that take no part in the service network.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -36,7 +36,7 @@ const MAX_ACTIVATIONS: usize = 64;
 #[derive(Clone, Debug)]
 struct Trial {
     deployed: Hlc,
-    /// What this node has published.
+    /// The verdict that this node has published.
     outcome: Option<Outcome>,
     healthy_since: Option<Instant>,
     /// When it is this node's turn to activate the deploy, while all verdicts are well.

@@ -93,7 +93,7 @@ pub struct PushBody {
 /// The answer of `POST /v1/images`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PushedImage {
-    /// What a specification writes as its image.
+    /// The reference that a specification uses for this image.
     pub reference: String,
     /// The other node that keeps a copy.
     pub copy_on: Option<String>,

@@ -61,7 +61,7 @@ pub enum EngineObstacle {
     Podman,
 }
 
-/// What the driver needs from the host's running network.
+/// The driver's link to the host's running network.
 #[derive(Debug)]
 pub(crate) struct NetworkLink {
     pub(crate) footprint: Footprint,

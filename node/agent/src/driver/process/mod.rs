@@ -1,4 +1,4 @@
-//! What all exec allocations share: how a keeper is started. Each allocation's own task is in [`runner`](super::process::runner).
+//! The process driver: it starts a keeper for each exec allocation. Each allocation's own task is in [`runner`](super::process::runner).
 
 pub(super) mod link;
 pub(super) mod runner;

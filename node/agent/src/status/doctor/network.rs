@@ -13,7 +13,7 @@ const FIREWALL: &str = "firewall";
 const ROUTES: &str = "routes";
 const TUNNEL: &str = "tunnel";
 const PATH_MTU: &str = "mtu";
-/// What the tunnel adds to a packet at most: the headers of IPv6, UDP and WireGuard.
+/// The most bytes that the tunnel adds to a packet: the headers of IPv6, UDP and WireGuard.
 const TUNNEL_OVERHEAD: u16 = 80;
 
 /// Says whether the node takes part in the service network.

@@ -51,7 +51,7 @@ fn docker() -> Command {
     command
 }
 
-/// What a command prints, or the first line of its error.
+/// A command's output, or the first line of its error.
 fn output_of(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("cannot run docker: {error}"))?;
     if output.status.success() {

@@ -70,7 +70,7 @@ impl Event {
 /// Declares [`EventReason`] with one variant for each kind, and forwards its methods to the enum of that kind.
 macro_rules! event_kinds {
     ($($(#[$doc:meta])+ $kind:literal => $variant:ident($type:ty),)+) => {
-        /// What an event reports, by kind. It displays as one line, which never holds a secret.
+        /// The content of an event, by kind. It displays as one line, which never holds a secret.
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum EventReason {
             $($(#[$doc])+ $variant($type),)+

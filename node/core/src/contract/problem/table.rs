@@ -54,7 +54,7 @@ pub struct ProblemCode {
 pub struct Message {
     /// What is wrong.
     pub error: String,
-    /// What to do about it. Empty if the error says it all.
+    /// The remedy. Empty if the error says it all.
     pub remedy: String,
 }
 

@@ -1,4 +1,4 @@
-//! What the scheduler asks about rollouts: which revision a replica is due to run, and whether its turn has come.
+//! Answers the scheduler's questions about rollouts: which revision a replica is due to run, and whether its turn has come.
 
 use dunlin_gossip::canary::{Bug, planted};
 use dunlin_gossip::model::{ReplicaKey, ServiceKey, Slot, UpdateOrder};

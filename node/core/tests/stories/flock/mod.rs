@@ -81,7 +81,7 @@ pub(crate) struct Host {
     pub(crate) ahead: Duration,
     /// Its next agent hears that the one before did not end in order.
     pub(crate) crashed: bool,
-    /// What its agent reports about the host's routes.
+    /// Its agent's report of the host's routes.
     pub(crate) routes: RouteReport,
     /// Its engine refuses to give a running container another address.
     pub(crate) refuses_attach: bool,
