@@ -301,6 +301,7 @@ fn shipments_and_subpaths_keep_their_bytes() {
         &ContainerOption::Shipments(vec![shipment(Purpose::Copy, tree), shipment(Purpose::Seed, FileTree(vec![]))]),
         "3902022f730003000101020701610002ff000102070162020161010207022f730100",
     );
+    golden(&FileTree::stored("r".to_owned()), "0100030172000000");
     golden(&ContainerOption::Subpaths(BTreeMap::from([("/a".to_owned(), "b".to_owned())])), "3a01022f610162");
     assert_eq!(format!("{:?}", FileBytes(b"hunter2".to_vec())), "7 bytes", "it may be a secret");
 }
