@@ -92,7 +92,7 @@ fn a_node_shows_how_it_sees_its_peers() {
     let document: Value = serde_json::from_str(&document).expect("JSON");
     for (path, verbs) in document["paths"].as_object().expect("paths") {
         // These need a question, or answer in a text of their own.
-        let others = ["/v1/logs", "/v1/explain", "/v1/dns", "/v1/dns/zone", "/metrics"];
+        let others = ["/v1/logs", "/v1/explain", "/v1/dns", "/v1/dns/zone", "/v1/registries/digest", "/metrics"];
         if verbs["get"].is_object() && !others.contains(&path.as_str()) {
             let (status, body) = get(node, path);
             assert!(status.contains("200") && serde_json::from_str::<Value>(&body).is_ok(), "{path}: {status}");
