@@ -24,7 +24,8 @@ const VALUE: &str = "glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864:glibc.
 pub(in crate::command) fn ask_for(nodes: u32, jobs: usize) {
     let is_glibc = cfg!(all(target_os = "linux", target_env = "gnu"));
     let is_told = [NAME, AGAIN].into_iter().any(|name| std::env::var_os(name).is_some());
-    if !is_glibc || is_told || nodes < LARGE || jobs > 1 {
+    // Under a unit test the process is the test harness, which would start all of its tests again.
+    if cfg!(test) || !is_glibc || is_told || nodes < LARGE || jobs > 1 {
         return;
     }
     let mut typed = std::env::args_os();
